@@ -57,8 +57,10 @@ impl Draft<'_> {
     pub(super) fn edit(
         &mut self,
         change: &Change,
-        (message, copies): (&Message, &[&SharedMessage]),
-        (edit, is_late): (&Edit<'_>, bool),
+        message: &Message,
+        copies: &[&SharedMessage],
+        edit: &Edit<'_>,
+        is_late: bool,
         retry_window_ms: u64,
     ) -> Result<Changed, Abort> {
         if !is_editable(message) {

@@ -30,8 +30,8 @@ pub(super) fn traces(
         return Err(ChangeError::Invalid.into());
     }
     let count = SCAN_CHANNELS_MAX.min(4 * SCAN_CHANNELS_MAX / uids.len());
-    let wanted = (Candidates::TracesOf(uids), ChannelSet::All);
-    let page = next_channels(store, wanted, scan.after.as_ref(), count)?;
+    let wanted = Candidates::TracesOf(uids);
+    let page = next_channels(store, wanted, ChannelSet::All, scan.after.as_ref(), count)?;
     let (mut traces, mut size, mut stream_work) = (Vec::new(), 0, 0);
     for channel in &page {
         let view = View::open(store, channel, time)?;

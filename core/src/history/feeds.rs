@@ -43,13 +43,14 @@ impl<'a> Reader<'a> {
         feed: &'a Feed,
         time: ChangeTime,
     ) -> StoreResult<Self> {
-        let reader = Self::new(store, (&feed.channel, &feed.reader), feed.after, time)?;
+        let reader = Self::new(store, &feed.channel, &feed.reader, feed.after, time)?;
         Ok(Self { limit: feed.limit.clamp(1, FEED_LIMIT_MAX) as usize, ..reader })
     }
 
     pub(super) fn new(
         store: &'a dyn Store,
-        (channel, uid): (&'a ChannelId, &'a str),
+        channel: &'a ChannelId,
+        uid: &'a str,
         after: u64,
         time: ChangeTime,
     ) -> StoreResult<Self> {

@@ -251,10 +251,19 @@ fn evaluate(
         Operation::Edit { payload, request_id, expected_version, .. } => {
             let (submitted, expected_version) = (payload, *expected_version);
             let edit = edit::Edit { payload, submitted, request_id, expected_version };
-            return draft.edit(change, live?, (&edit, is_late), retry_window_ms);
+            let (message, copies) = live?;
+            return draft.edit(change, message, copies, &edit, is_late, retry_window_ms);
         }
         Operation::RewrittenEdit(edit) => {
-            return draft.edit(change, live?, (&edit.as_ref().into(), is_late), retry_window_ms);
+            let (message, copies) = live?;
+            return draft.edit(
+                change,
+                message,
+                copies,
+                &edit.as_ref().into(),
+                is_late,
+                retry_window_ms,
+            );
         }
         Operation::Revoke { .. } => draft.remove_all(change, &messages, Some(&change.actor))?,
         Operation::Delete { for_all: true, .. } => draft.remove_all(change, &messages, None)?,
@@ -329,7 +338,7 @@ pub fn query(
             return split(View::open(store, &query.channel, time)?.recipients(query));
         }
         Query::Details(query) => {
-            let reader = feeds::Reader::new(store, (&query.channel, &query.reader), 0, time)?;
+            let reader = feeds::Reader::new(store, &query.channel, &query.reader, 0, time)?;
             Page::Details(reader.details_page(&query.seqs)?)
         }
         Query::Push { channel, after } => {

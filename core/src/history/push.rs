@@ -115,7 +115,7 @@ pub(super) fn read(
     time: ChangeTime,
 ) -> StoreResult<ChangePush> {
     // No user has the empty uid, so this reader sees every message above the channel's floor.
-    let reader = Reader::new(store, (channel, ""), after, time)?;
+    let reader = Reader::new(store, channel, "", after, time)?;
     let is_reader = |uid: &Name| is_party(&channel.id, uid);
     // The recipients of a pair with an ambiguous ID may not read it.
     let has_readers = !kind::is_pair(channel.kind) || pair_of(&channel.id).iter().all(is_reader);

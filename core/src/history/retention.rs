@@ -25,8 +25,8 @@ pub(super) fn due(
         Policy { max_age: 0, .. } => ChannelSet::WithHistory,
         Policy { .. } => ChannelSet::WithContent,
     };
-    let wanted = (Candidates::Due(Triggers::limits(inherited, time)), set);
-    let page = next_channels(store, wanted, scan.after.as_ref(), SCAN_CHANNELS_MAX)?;
+    let wanted = Candidates::Due(Triggers::limits(inherited, time));
+    let page = next_channels(store, wanted, set, scan.after.as_ref(), SCAN_CHANNELS_MAX)?;
     let mut next = page.get(SCAN_CHANNELS_MAX - 1);
     let (mut channels, mut work) = (Vec::new(), 0);
     for channel in &page {

@@ -114,7 +114,8 @@ pub enum Candidates<'a> {
 /// order, so each continues the other's pages.
 pub(super) fn next_channels(
     store: &dyn Store,
-    (wanted, set): (Candidates<'_>, ChannelSet),
+    wanted: Candidates<'_>,
+    set: ChannelSet,
     after: Option<&ChannelId>,
     count_max: usize,
 ) -> StoreResult<Vec<ChannelId>> {

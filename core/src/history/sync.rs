@@ -38,7 +38,7 @@ pub(super) fn page(store: &dyn Store, query: &SyncQuery, time: ChangeTime) -> St
             continue;
         }
         let after = cursor.as_ref().map_or(0, |cursor| cursor.counter);
-        let reader = Reader::new(store, (channel, uid), after, time)?;
+        let reader = Reader::new(store, channel, uid, after, time)?;
         let mut chat = Chat {
             reader: &reader,
             messages: BTreeMap::new(),

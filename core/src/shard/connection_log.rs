@@ -33,9 +33,11 @@ const WAITING_USERS_MAX: usize = 65_536;
 /// The Unix ms up to which an erasure forbids storing anything about a user.
 type ErasedUntil = fn(&Replica, &str) -> Option<i64>;
 
-/// Only Raft groups with unwritten changes have an entry.
 #[derive(Debug, Default)]
-pub(crate) struct ConnectionLog(Map<RaftGroupId, Unwritten>);
+pub(crate) struct ConnectionLog {
+    /// Only Raft groups with unwritten changes have an entry.
+    by_group: Map<RaftGroupId, Unwritten>,
+}
 
 /// Users whose sessions have changed, each with those that have ended.
 type Users = Map<Name, Vec<Connection>>;
@@ -91,9 +93,11 @@ impl ConnectionLog {
             return;
         };
         let ended = Some(new).filter(|it| it.end != End::Open);
-        let is_erased = |it: Connection| erased_until_ms(replica, &uid) >= Some(it.start_ms);
+        let is_erased = |it: Connection| {
+            erased_until_ms(replica, &uid).is_some_and(|until_ms| it.start_ms <= until_ms)
+        };
         if ctx.format >= format::RELEASE_0_6 && !ended.is_some_and(is_erased) {
-            self.0.entry(raft_group).or_default().add(uid, ended);
+            self.by_group.entry(raft_group).or_default().add(uid, ended);
         }
     }
 
@@ -104,7 +108,7 @@ impl ConnectionLog {
         presence: &Presence,
         uid: &Name,
     ) -> Option<UserSessions> {
-        let unwritten = self.0.get(&ctx.raft_group_of(uid));
+        let unwritten = self.by_group.get(&ctx.raft_group_of(uid));
         let in_batch = unwritten.and_then(|it| it.batch.as_ref()?.users.get(uid));
         let waiting = unwritten.and_then(|it| it.waiting.get(uid));
         let ended = in_batch.into_iter().chain(waiting).flatten().copied();
@@ -113,18 +117,20 @@ impl ConnectionLog {
 
     /// Starts a batch in each Raft group that has none in flight.
     pub(crate) fn flush(&mut self, ctx: &mut Context, cache: &mut StateCache, presence: &Presence) {
-        for raft_group in Vec::from_iter(self.0.keys().copied()) {
-            self.start_batch(ctx, (cache, presence), raft_group);
+        for raft_group in Vec::from_iter(self.by_group.keys().copied()) {
+            self.start_batch(ctx, cache, presence, raft_group);
         }
     }
 
     fn start_batch(
         &mut self,
         ctx: &mut Context,
-        (cache, presence): (&mut StateCache, &Presence),
+        cache: &mut StateCache,
+        presence: &Presence,
         raft_group: RaftGroupId,
     ) {
-        let Some(unwritten) = self.0.get_mut(&raft_group).filter(|it| it.batch.is_none()) else {
+        let Some(unwritten) = self.by_group.get_mut(&raft_group).filter(|it| it.batch.is_none())
+        else {
             return;
         };
         if ctx.disk.rejects_writes {
@@ -139,7 +145,8 @@ impl ConnectionLog {
             return;
         };
         let query = Query::Connections(Box::new(ConnectionsQuery { raft_group, users }));
-        let (number, users) = (ctx.next_number(), unwritten.waiting.drain(first..).collect());
+        let number = ctx.next_number();
+        let users = unwritten.waiting.drain(first..).collect();
         unwritten.batch = Some(Batch { number, started_ms: ctx.now.unix_ms, users });
         let read = Read::Query(Box::new(query), ctx.change_time());
         cache.read(ctx, raft_group, read, ReadPurpose::Connections(raft_group, number));
@@ -151,10 +158,11 @@ impl ConnectionLog {
         ctx: &mut Context,
         replicas: &mut Replicas,
         erased_until_ms: ErasedUntil,
-        (raft_group, number): (RaftGroupId, u64),
+        raft_group: RaftGroupId,
+        number: u64,
         rows: Rows,
     ) {
-        let batch = self.0.get(&raft_group).and_then(|it| it.batch.as_ref());
+        let batch = self.by_group.get(&raft_group).and_then(|it| it.batch.as_ref());
         let Some(batch) = batch.filter(|batch| batch.number == number) else { return };
         let (Rows::Page(page), Some(replica)) = (rows, replicas.get(raft_group)) else {
             return self.requeue(raft_group);
@@ -162,7 +170,7 @@ impl ConnectionLog {
         let Ok(Page::Connections(values)) = *page else { return self.requeue(raft_group) };
         let is_after_erasure = |uid: &Name, ended: &[Connection]| {
             let oldest_ms = ended.iter().map(|it| it.start_ms).fold(batch.started_ms, i64::min);
-            erased_until_ms(replica, uid) < Some(oldest_ms)
+            erased_until_ms(replica, uid).is_none_or(|until_ms| until_ms < oldest_ms)
         };
         let rows = std::iter::zip(&batch.users, values)
             .filter(|((uid, ended), _)| is_after_erasure(uid, ended))
@@ -174,8 +182,9 @@ impl ConnectionLog {
     }
 
     fn requeue(&mut self, raft_group: RaftGroupId) {
-        let Some(unwritten) = self.0.get_mut(&raft_group) else { return };
-        for (uid, ended) in unwritten.batch.take().into_iter().flat_map(|batch| batch.users) {
+        let Some(unwritten) = self.by_group.get_mut(&raft_group) else { return };
+        let Some(batch) = unwritten.batch.take() else { return };
+        for (uid, ended) in batch.users {
             unwritten.add(uid, ended);
         }
     }
@@ -184,11 +193,13 @@ impl ConnectionLog {
     pub(crate) fn finish(
         &mut self,
         ctx: &mut Context,
-        sources: (&mut StateCache, &Presence),
-        (raft_group, number): (RaftGroupId, u64),
+        cache: &mut StateCache,
+        presence: &Presence,
+        raft_group: RaftGroupId,
+        number: u64,
         is_applied: bool,
     ) {
-        let Some(unwritten) = self.0.get_mut(&raft_group) else { return };
+        let Some(unwritten) = self.by_group.get_mut(&raft_group) else { return };
         if unwritten.batch.as_ref().is_none_or(|batch| batch.number != number) {
             return;
         }
@@ -197,22 +208,23 @@ impl ConnectionLog {
         }
         unwritten.batch = None;
         if unwritten.waiting.is_empty() {
-            self.0.swap_remove(&raft_group);
+            self.by_group.swap_remove(&raft_group);
         } else if unwritten.waiting.len() >= ctx.settings.capped(BATCH_USERS_MAX) {
-            self.start_batch(ctx, sources, raft_group);
+            self.start_batch(ctx, cache, presence, raft_group);
         }
     }
 
     pub(crate) fn resign(&mut self, raft_group: RaftGroupId) {
-        self.0.swap_remove(&raft_group);
+        self.by_group.swap_remove(&raft_group);
     }
 
     #[inline]
     pub(crate) fn report(&self, ctx: &Context, status: &mut Status) {
-        status.needs_housekeeping_if(|| !self.0.is_empty());
+        status.needs_housekeeping_if(|| !self.by_group.is_empty());
         // Otherwise a restart would hide the last-seen time of everyone who was connected.
         let can_commit = |raft_group: &RaftGroupId| ctx.has_lease(*raft_group);
-        status
-            .delays_shutdown_if(|| !ctx.routing.is_in_minority() && self.0.keys().any(can_commit));
+        status.delays_shutdown_if(|| {
+            !ctx.routing.is_in_minority() && self.by_group.keys().any(can_commit)
+        });
     }
 }

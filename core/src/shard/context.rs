@@ -77,7 +77,7 @@ pub(crate) struct Context {
     pub(crate) hooks: Hooks,
     pub(crate) revalidation: Revalidation,
     /// SENDACKs for this shard's sessions, written once the current frame has been processed.
-    pub(crate) acks: VecDeque<(Origin, (i64, u64, Reason))>,
+    pub(crate) acks: VecDeque<(Origin, Ack)>,
     /// Local tasks, which run before the next event.
     pub(crate) tasks: VecDeque<Task>,
     pub(crate) out: Outbox,
@@ -92,6 +92,15 @@ pub(crate) enum Rejected {
     Send,
     RoomJoin,
     ClientApi,
+}
+
+/// The result of a send, as its SENDACK reports it.
+#[derive(Debug)]
+pub(crate) struct Ack {
+    pub(crate) message_id: i64,
+    /// 0 unless the message was stored.
+    pub(crate) seq: u64,
+    pub(crate) reason: Reason,
 }
 
 /// The reason reported in a SENDACK.
@@ -365,7 +374,7 @@ impl Context {
     ) {
         match origin {
             Origin::Session { .. } => {
-                self.acks.push_back((origin, (message_id, seq, Reason::Code(code))));
+                self.acks.push_back((origin, Ack { message_id, seq, reason: Reason::Code(code) }));
             }
             Origin::Api { token } => self.reply_local(token, Reply::Sent { message_id, seq, code }),
         }
@@ -374,7 +383,7 @@ impl Context {
     /// Records a rejected message, and reports that to its session.
     pub(crate) fn reject_send(&mut self, origin: Origin, message: &Message, reason: Reason) {
         self.record_rejection(message, reason);
-        self.acks.push_back((origin, (message.id, 0, reason)));
+        self.acks.push_back((origin, Ack { message_id: message.id, seq: 0, reason }));
     }
 
     /// Keeps a rejection for the message trace.

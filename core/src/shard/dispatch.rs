@@ -5,10 +5,12 @@ use super::{
     changes::notifications::notify_member,
     channel::Authorizer,
     ops,
-    routing::Caller,
+    replica::PendingDelivery,
+    rooms::{Parts, RoomMessage},
+    routing::{Caller, Incoming},
     sources, system_accounts,
     task::{Completion, FanOut, RoomTask, SessionUpdates, Task},
-    webhook::{self, Sources},
+    webhook::{self, EventKey, Sources},
 };
 use crate::{
     model::{
@@ -24,8 +26,8 @@ impl Shard {
     /// Runs queued tasks depth-first: those that a task creates run before those queued behind it.
     pub(super) fn run_tasks(&mut self) {
         loop {
-            while let Some((origin, outcome)) = self.ctx.acks.pop_front() {
-                self.sessions.acknowledge(&mut self.ctx, origin, outcome);
+            while let Some((origin, ack)) = self.ctx.acks.pop_front() {
+                self.sessions.acknowledge(&mut self.ctx, origin, ack);
             }
             self.ctx.is_overloaded = self.delivery.is_overloaded(&self.ctx);
             let Some(task) = self.ctx.tasks.pop_front() else {
@@ -50,7 +52,7 @@ impl Shard {
                 self.cache.reply_conversations(ctx, caller, &query);
             }
             Task::AccessChecked { caller, request, may_read } => {
-                self.on_access_checked((caller, &request), may_read);
+                self.on_access_checked(Incoming { caller, request: &request }, may_read);
             }
             Task::OpenForVisitor(channel) => authorizer!(self).open_if_absent(ctx, &channel),
             Task::FanOut(fan_out) => {
@@ -60,13 +62,8 @@ impl Shard {
             }
             Task::Deliver { message, recipients, except, raft_group, index } => {
                 let completion = self.completion_of(raft_group, index);
-                let subject = (message, recipients);
-                self.delivery.deliver(
-                    &mut self.ctx,
-                    &mut self.cache,
-                    subject,
-                    (except, completion),
-                );
+                let pending = PendingDelivery { message, recipients, except };
+                self.delivery.deliver(&mut self.ctx, &mut self.cache, pending, completion);
             }
             Task::DeliverUnstored { raft_group, message, recipients, except } => {
                 self.deliver_unstored(raft_group, message, recipients, except);
@@ -85,8 +82,13 @@ impl Shard {
                 }
             }
             Task::CommandDelivered { base, seq } => {
-                let parts = (&mut self.cache, &mut self.replicas);
-                self.send_gate.cursors.on_delivered(ctx, parts, &base, seq);
+                self.send_gate.cursors.on_delivered(
+                    ctx,
+                    &mut self.cache,
+                    &mut self.replicas,
+                    &base,
+                    seq,
+                );
             }
             Task::UpdateSessions { raft_group, index, updates } => {
                 self.update_sessions(updates, Completion::Callers(raft_group, index));
@@ -98,7 +100,7 @@ impl Shard {
                 self.replicas.on_row_for_apply(ctx, &mut self.cache, raft_group);
             }
             Task::RowForOutbox { source, target, index } => {
-                self.replicas.on_row_for_outbox(ctx, (source, target), index);
+                self.replicas.on_row_for_outbox(ctx, source, target, index);
             }
             Task::Apply { raft_group } => {
                 self.replicas.apply_ready(ctx, &mut self.cache, raft_group)
@@ -139,8 +141,9 @@ impl Shard {
                 self.webhook.feed_new(ctx, sources!(self), raft_group, events);
             }
             Task::Dispatched { raft_group, incarnation, number } => {
-                let event = (raft_group, incarnation, number);
-                self.webhook.on_dispatched(ctx, sources!(self), event, true);
+                let key = EventKey { raft_group, incarnation, number };
+                let is_offline = true;
+                self.webhook.on_dispatched(ctx, sources!(self), key, is_offline);
             }
         }
     }
@@ -154,19 +157,25 @@ impl Shard {
     ) {
         let ctx = &mut self.ctx;
         if ctx.event_mask_of(&message.channel) & webhook_flag::OFFLINE != 0 {
-            let subject = (message.clone(), recipients.clone());
-            self.webhook.on_unstored(ctx, sources!(self), raft_group, subject);
+            self.webhook.on_unstored(
+                ctx,
+                sources!(self),
+                raft_group,
+                message.clone(),
+                recipients.clone(),
+            );
         }
         let plan = recipients.map(|uids| Part::plan(uids, ctx.settings.raft_group_count));
-        let subject = (message, plan);
-        self.delivery.deliver(ctx, &mut self.cache, subject, (except, Completion::None));
+        let pending = PendingDelivery { message, recipients: plan, except };
+        self.delivery.deliver(ctx, &mut self.cache, pending, Completion::None);
     }
 
     fn on_room_task(&mut self, task: RoomTask) {
         let Self { ctx, rooms, delivery, .. } = self;
         match task {
             RoomTask::Request(channel, request) => {
-                rooms.on_request((ctx, &mut self.sessions, delivery), channel, request);
+                let parts = Parts { ctx, sessions: &mut self.sessions, delivery };
+                rooms.on_request(parts, channel, request);
             }
             RoomTask::Disconnected(conn) => rooms.on_disconnected(conn),
             RoomTask::Publish { room, message, sender, completion } => {
@@ -174,13 +183,13 @@ impl Shard {
                 let is_skippable = sender.is_some()
                     && !self.system_accounts.is_system(&message.from)
                     && channel.is_some_and(|channel| !channel.has(List::Members, &message.from));
-                let message = (message, sender, is_skippable);
-                rooms.audiences.on_message((ctx, delivery), (&room, completion), message);
+                let message = RoomMessage { message, sender, is_skippable };
+                rooms.audiences.on_message(ctx, delivery, &room, completion, message);
                 delivery.completions.release(ctx, completion);
             }
             RoomTask::Revised(room, messages) => rooms.audiences.on_revised(ctx, &room, messages),
             RoomTask::MembersChanged { room, added, removed } => {
-                rooms.audiences.on_members_changed((ctx, delivery), &room, (added, removed));
+                rooms.audiences.on_members_changed(ctx, delivery, &room, added, removed);
             }
         }
     }
@@ -190,7 +199,7 @@ impl Shard {
         let ctx = &mut self.ctx;
         self.delivery.completions.hold(completion);
         for (uid, device_flag, is_replaced) in updates.kicked {
-            self.presence.kick_device(ctx, (&uid, device_flag), is_replaced);
+            self.presence.kick_device(ctx, &uid, device_flag, is_replaced);
         }
         for uid in updates.closed {
             for session in self.presence.take_sessions(ctx, &uid) {
@@ -199,8 +208,7 @@ impl Shard {
             }
         }
         for (room, eviction) in updates.evictions {
-            let parts = (&mut *ctx, &mut self.delivery);
-            self.rooms.audiences.evict(parts, (&room, completion), eviction);
+            self.rooms.audiences.evict(ctx, &mut self.delivery, &room, completion, eviction);
         }
         for channel in updates.flags_changed {
             self.update_session_flags(&channel, completion);
@@ -213,7 +221,7 @@ impl Shard {
             }
         }
         if updates.system_account_changes > 0 {
-            system_accounts::broadcast(ctx, (&self.replicas, &mut self.delivery), completion);
+            system_accounts::broadcast(ctx, &self.replicas, &mut self.delivery, completion);
         }
         self.delivery.completions.release(ctx, completion);
     }
@@ -235,25 +243,24 @@ impl Shard {
         let ctx = &mut self.ctx;
         match content {
             BatchContent::Deliver { message, parts, except } => {
-                self.delivery.on_deliver(ctx, (message, parts), (except, completion));
+                self.delivery.on_deliver(ctx, message, parts, except, completion);
             }
             BatchContent::FanOut { message, base, except } => {
                 let fan_out = FanOut { message, base, except, completion };
                 self.delivery.on_fan_out(ctx, &mut self.cache, fan_out);
             }
             BatchContent::Push { message, conns } => {
-                self.delivery.push(ctx, &mut self.sessions, (&message, &conns), completion);
+                self.delivery.push(ctx, &mut self.sessions, &message, &conns, completion);
             }
             BatchContent::BulkPush { message, conns } => {
                 self.delivery.queue_push(message, conns, completion);
             }
             BatchContent::Multicast { multicast, except } => {
-                self.delivery.on_multicast(ctx, multicast, (except, completion));
+                self.delivery.on_multicast(ctx, multicast, except, completion);
             }
             BatchContent::FindOnline { id, channel, part } => {
                 if let Completion::Batch(receipt) = completion {
-                    let response =
-                        self.delivery.find_online(ctx, &self.presence, (&channel, &part));
+                    let response = self.delivery.find_online(ctx, &self.presence, &channel, &part);
                     ctx.respond(Caller { from: receipt.from, id }, response);
                 }
             }
@@ -263,11 +270,9 @@ impl Shard {
             | BatchContent::DeliverCached { .. }
             | BatchContent::FindOnlineCached { .. } => {}
             BatchContent::Room(batch) => {
-                self.rooms.on_batch(
-                    (ctx, &mut self.sessions, &mut self.delivery),
-                    &batch,
-                    completion,
-                );
+                let parts =
+                    Parts { ctx, sessions: &mut self.sessions, delivery: &mut self.delivery };
+                self.rooms.on_batch(parts, &batch, completion);
             }
             BatchContent::Kick { conn, text } => self.sessions.kick(ctx, conn, text.as_deref()),
             BatchContent::CloseSessions { conns, raft_groups } => {

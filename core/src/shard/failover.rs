@@ -29,7 +29,7 @@
 use super::{
     METADATA_GROUP, Shard,
     context::Context,
-    replica::{DeliveryGap, RetainedMessage},
+    replica::{DeliveryGap, PendingDelivery, RetainedMessage},
     routing::shards_of,
     session::Sessions,
     sources, system_accounts,
@@ -80,7 +80,7 @@ impl Shard {
         self.replicas.resume_outbox(ctx, raft_group);
         self.replicas.process_early_rows(ctx, &mut self.cache, raft_group);
         if raft_group == METADATA_GROUP {
-            system_accounts::broadcast(ctx, (&self.replicas, &mut self.delivery), Completion::None);
+            system_accounts::broadcast(ctx, &self.replicas, &mut self.delivery, Completion::None);
         }
         self.webhook.begin(ctx, sources!(self), raft_group);
         self.replicas.mark_dirty(raft_group);
@@ -116,8 +116,8 @@ impl Shard {
         let RetainedMessage { index, applied_ms, message, recipients } = retained;
         let completion = self.completion_of(raft_group, index);
         let except = Except::Since { ms: applied_ms, sender: None };
-        let what = (message, recipients);
-        self.delivery.deliver(&mut self.ctx, &mut self.cache, what, (except, completion));
+        let pending = PendingDelivery { message, recipients, except };
+        self.delivery.deliver(&mut self.ctx, &mut self.cache, pending, completion);
     }
 
     /// Steps down as leader of a Raft group.
@@ -205,7 +205,7 @@ impl Shard {
             self.next_housekeeping_ms = 0;
         }
         let is_new = known.is_some_and(|known| known.incarnation != incarnation);
-        ctx.routing.set_up(node, (incarnation, shard_count), ctx.now.clock_ms());
+        ctx.routing.set_up(node, incarnation, shard_count, ctx.now.clock_ms());
         self.delivery.clearances.forget_node(node);
         if is_new {
             self.presence.forget_sessions_of(ctx, node);
@@ -219,11 +219,7 @@ impl Shard {
         self.delivery.close_missed(ctx, node, incarnation);
         ctx.sync_leaders(node);
         self.delivery.retransmit_to_node(ctx, node);
-        system_accounts::send_to_node(
-            ctx,
-            (&self.replicas, &mut self.delivery),
-            (node, shard_count),
-        );
+        system_accounts::send_to_node(ctx, &self.replicas, &mut self.delivery, node, shard_count);
         let from = ctx.me();
         for to in shards_of(node, shard_count) {
             ctx.send_to(to, Envelope::Resumed { from });

@@ -69,15 +69,15 @@ use self::{
     channel::{Authorizer, SendGate},
     connection_log::ConnectionLog,
     context::Context,
-    delivery::{ClientOutput, Delivery},
+    delivery::{ClientOutput, Delivery, ShardIncarnation},
     ops::EarlySends,
-    presence::Presence,
+    presence::{Announcement, Presence},
     replica::Replicas,
-    rooms::Rooms,
+    rooms::{Parts, Rooms},
     session::Sessions,
     system_accounts::SystemAccounts,
     task::Completion,
-    webhook::{Sources, Webhook},
+    webhook::{EventKey, Sources, Webhook},
 };
 use crate::{
     effect::{Event, Inbox, Now, Outbox, StepOutcome},
@@ -221,7 +221,12 @@ impl Shard {
             self.sessions.retransmit_unacked(&mut self.ctx);
         }
         if self.rooms.is_active() {
-            self.rooms.step((&mut self.ctx, &mut self.sessions, &mut self.delivery), is_congested);
+            let parts = Parts {
+                ctx: &mut self.ctx,
+                sessions: &mut self.sessions,
+                delivery: &mut self.delivery,
+            };
+            self.rooms.step(parts, is_congested);
         }
         self.admit_waiting();
         if self.replicas.needs_flush() {
@@ -307,7 +312,8 @@ impl Shard {
                 if raft_group == METADATA_GROUP {
                     system_accounts::broadcast(
                         ctx,
-                        (&self.replicas, &mut self.delivery),
+                        &self.replicas,
+                        &mut self.delivery,
                         Completion::None,
                     );
                 }
@@ -328,7 +334,7 @@ impl Shard {
             Event::Peer { node, state } => self.on_peer(node, state),
             Event::Probed(result) => ctx.on_probed(*result),
             Event::Committed { raft_group, log_id, body } => {
-                self.replicas.on_committed(ctx, &mut self.cache, raft_group, (log_id, body));
+                self.replicas.on_committed(ctx, &mut self.cache, raft_group, log_id, body);
             }
             Event::ProposeFailed { raft_group, proposal } => {
                 self.replicas.on_propose_failed(ctx, raft_group, proposal);
@@ -354,8 +360,8 @@ impl Shard {
             }
             Event::TokenChecked { check, outcome } => self.on_token_checked(*check, outcome),
             Event::Dispatched { raft_group, incarnation, number, is_offline } => {
-                let event = (raft_group, incarnation, number);
-                self.webhook.on_dispatched(ctx, sources!(self), event, is_offline);
+                let key = EventKey { raft_group, incarnation, number };
+                self.webhook.on_dispatched(ctx, sources!(self), key, is_offline);
             }
             Event::ClusterTime(time) => self.replicas.on_cluster_time(ctx, time),
             Event::DiskSpace(status) => ctx.disk = status,
@@ -373,12 +379,12 @@ impl Shard {
         let ctx = &mut self.ctx;
         match envelope {
             Envelope::Send { task, epoch, after } => {
-                self.send_gate.on_send(ctx, authorizer!(self), (task, epoch, after));
+                self.send_gate.on_send(ctx, authorizer!(self), task, epoch, after);
             }
             Envelope::SendRewritten { mut task, rewrite } => {
                 let Rewrite { original, epoch, after } = *rewrite;
                 Arc::make_mut(&mut task).original = Some(u128::from_le_bytes(original));
-                self.send_gate.on_send(ctx, authorizer!(self), (task, epoch, after));
+                self.send_gate.on_send(ctx, authorizer!(self), task, epoch, after);
             }
             Envelope::Sent { raft_group, number, epoch, outcome } => {
                 ctx.on_sent(raft_group, number, epoch, outcome);
@@ -404,7 +410,7 @@ impl Shard {
             }
             Envelope::NodeOmitted { origin, .. } => ctx.send_to(origin, envelope),
             Envelope::WatchClearance { from, id } => {
-                self.delivery.on_watch_clearance(ctx, &self.presence, (from, id));
+                self.delivery.on_watch_clearance(ctx, &self.presence, from, id);
             }
             Envelope::Clearance { by, id, nodes } => {
                 self.delivery.clearances.on_response(by, id, nodes);
@@ -421,8 +427,8 @@ impl Shard {
                 self.delivery.retransmit_to_shard(ctx, from);
             }
             Envelope::Announce { from, raft_group, term, first, last, sessions } => {
-                let (origin, chunk) = ((from, raft_group, term), (first, last, sessions));
-                self.presence.on_announce(ctx, origin, chunk);
+                let chunk = Announcement { from, raft_group, term, first, last, sessions };
+                self.presence.on_announce(ctx, chunk);
                 if last {
                     self.webhook.schedule_status_scans(ctx, raft_group);
                 }
@@ -435,7 +441,8 @@ impl Shard {
                 self.replicas.on_outbox_confirmed(ctx, source, target, index);
             }
             Envelope::Missed { at, incarnation, conns, raft_groups } => {
-                self.delivery.on_missed(ctx, (at, incarnation), conns, raft_groups);
+                let source = ShardIncarnation { at, incarnation };
+                self.delivery.on_missed(ctx, source, conns, raft_groups);
             }
             Envelope::Undelivered { .. } | Envelope::UndeliveredOmitted { .. } => {}
             Envelope::RoomWatch(watch) => {

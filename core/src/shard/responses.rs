@@ -7,10 +7,10 @@ use super::{
     channel::Authorizer,
     ops,
     replica::{Outcome, Waiter},
-    routing::{FinishedRequest, Requester},
+    routing::{FinishedRequest, Incoming, Requester},
     sources,
     task::Task,
-    webhook::{self, Sources},
+    webhook::{self, EventKey, Sources},
 };
 use crate::{
     entry::Command,
@@ -27,13 +27,13 @@ impl Shard {
         let ctx = &mut self.ctx;
         match waiter {
             Waiter::Detached => {}
-            Waiter::Send(task, epoch) => self.complete_send(raft_group, (&task, epoch), &outcome),
+            Waiter::Send(task, epoch) => self.complete_send(raft_group, &task, epoch, &outcome),
             Waiter::Api(caller) => self.replicas.reply_to_write(ctx, caller, outcome.into_reply()),
             Waiter::Changes(number) => self.changes.finish(ctx, number, &outcome),
             Waiter::Connections(number) => {
-                let sources = (&mut self.cache, &self.presence);
+                let (cache, presence) = (&mut self.cache, &self.presence);
                 let is_applied = !matches!(outcome, Outcome::Failed(_));
-                self.connection_log.finish(ctx, sources, (raft_group, number), is_applied);
+                self.connection_log.finish(ctx, cache, presence, raft_group, number, is_applied);
             }
             Waiter::Outbox { source, target, index } => {
                 // On failure, the source retransmits the row.
@@ -51,7 +51,8 @@ impl Shard {
     fn complete_send(
         &mut self,
         raft_group: RaftGroupId,
-        send: (&SendTask, Epoch),
+        task: &SendTask,
+        epoch: Epoch,
         outcome: &Outcome,
     ) {
         let outcome = match *outcome {
@@ -63,7 +64,7 @@ impl Shard {
             }
             Outcome::Failed(_) => SendOutcome::Retry,
         };
-        self.send_gate.respond(&mut self.ctx, raft_group, send, outcome);
+        self.send_gate.respond(&mut self.ctx, raft_group, task, epoch, outcome);
     }
 
     /// Handles a response. Late responses are dropped, but a successful login for a closed
@@ -99,10 +100,10 @@ impl Shard {
                 ctx.reply_local(token, reply);
             }
             Requester::InvalidJwt { caller, uid, error } => {
-                self.on_invalid_jwt_compared(caller, (&uid, error), response);
+                self.on_invalid_jwt_compared(caller, &uid, error, response);
             }
             Requester::SendRule { caller, request } => {
-                self.on_send_looked_up((caller, &request), &response);
+                self.on_send_looked_up(Incoming { caller, request: &request }, &response);
             }
             Requester::Session(conn) => {
                 let outcome = match response {
@@ -118,7 +119,7 @@ impl Shard {
                 self.sessions.on_logged_in(ctx, conn, outcome);
             }
             Requester::Gate(channel) => {
-                let verdict = match response {
+                let (code, creates_sender_cursor) = match response {
                     ShardResponse::Code(code) => (code, false),
                     ShardResponse::CreateSenderCursor => (Code::Success, true),
                     ShardResponse::Permit { is_on_allow_list } => {
@@ -136,7 +137,14 @@ impl Shard {
                     | ShardResponse::Expired { .. }
                     | ShardResponse::Uids(_) => (Code::SystemError, false),
                 };
-                self.send_gate.on_verdict(ctx, authorizer!(self), (id, &channel), verdict);
+                self.send_gate.on_verdict(
+                    ctx,
+                    authorizer!(self),
+                    id,
+                    &channel,
+                    code,
+                    creates_sender_cursor,
+                );
             }
             Requester::Rejections(rejections) => {
                 let has_arrived = matches!(response, ShardResponse::Uids(_));
@@ -148,8 +156,8 @@ impl Shard {
             Requester::Departure(conn) => self.sessions.departed.set_end(conn, Some(ctx.now)),
             Requester::Revalidation(raft_group) => self.on_revalidated(raft_group, response),
             Requester::Webhook { raft_group, incarnation, number } => {
-                let event = (raft_group, incarnation, number);
-                self.webhook.on_response(ctx, &self.presence, event, (&request, response));
+                let key = EventKey { raft_group, incarnation, number };
+                self.webhook.on_response(ctx, &self.presence, key, &request, response);
             }
             Requester::Cursors { base, uids } => {
                 let count = if let ShardResponse::Reply(Reply::LastSeq(seq)) = response {
@@ -157,8 +165,8 @@ impl Shard {
                 } else {
                     None
                 };
-                let parts = (&mut self.cache, &mut self.replicas);
-                self.send_gate.cursors.on_command_count(ctx, parts, (&base, uids), count);
+                let (cache, replicas) = (&mut self.cache, &mut self.replicas);
+                self.send_gate.cursors.on_command_count(ctx, cache, replicas, &base, uids, count);
             }
         }
     }
@@ -184,24 +192,25 @@ impl Shard {
                 self.cache.on_summaries(ctx, read, *rows);
             }
             (ReadPurpose::RoomBacklog(room, number), rows) => {
-                self.rooms.audiences.on_backlog(ctx, (&room, number), rows);
+                self.rooms.audiences.on_backlog(ctx, &room, number, rows);
             }
             (ReadPurpose::RoomViews(room, number), rows) => {
                 let (cache, delivery) = (&mut self.cache, &mut self.delivery);
                 let is_system = &|uid: &str| self.system_accounts.is_system(uid);
                 let sources = super::rooms::Sources { cache, delivery, is_system };
-                self.rooms.audiences.on_views(ctx, sources, (&room, number), rows);
+                self.rooms.audiences.on_views(ctx, sources, &room, number, rows);
             }
             (ReadPurpose::Push(channel), rows) => {
-                let targets = (&mut self.cache, &mut self.delivery);
-                self.changes.pushes.on_read(ctx, targets, &channel, rows);
+                let (cache, delivery) = (&mut self.cache, &mut self.delivery);
+                self.changes.pushes.on_read(ctx, cache, delivery, &channel, rows);
             }
             (ReadPurpose::Connections(raft_group, number), rows) => {
                 self.connection_log.on_read(
                     ctx,
                     &mut self.replicas,
                     ops::erased_until_ms,
-                    (raft_group, number),
+                    raft_group,
+                    number,
                     rows,
                 );
             }
@@ -209,13 +218,14 @@ impl Shard {
                 self.changes.on_planned(ctx, &mut self.replicas, number, rows);
             }
             (ReadPurpose::WebhookEvents(raft_group, incarnation), rows) => {
-                self.webhook.on_events_read(ctx, sources!(self), (raft_group, incarnation), rows);
+                self.webhook.on_events_read(ctx, sources!(self), raft_group, incarnation, rows);
             }
             (ReadPurpose::OldestWebhookEvents(raft_group, incarnation), rows) => {
                 self.webhook.on_oldest_events_read(
                     ctx,
                     &mut self.replicas,
-                    (raft_group, incarnation),
+                    raft_group,
+                    incarnation,
                     &rows,
                 );
             }

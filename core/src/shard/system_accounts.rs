@@ -72,7 +72,8 @@ pub(super) fn stored_list(replicas: &Replicas) -> Vec<Name> {
 /// all nodes.
 pub(crate) fn broadcast(
     ctx: &mut Context,
-    (replicas, delivery): (&Replicas, &mut Delivery),
+    replicas: &Replicas,
+    delivery: &mut Delivery,
     completion: Completion,
 ) {
     let targets = if ctx.leads(METADATA_GROUP) {
@@ -86,8 +87,10 @@ pub(crate) fn broadcast(
 /// Sends the list to a node that has reconnected and may have missed updates.
 pub(crate) fn send_to_node(
     ctx: &mut Context,
-    (replicas, delivery): (&Replicas, &mut Delivery),
-    (node, shard_count): (NodeId, u16),
+    replicas: &Replicas,
+    delivery: &mut Delivery,
+    node: NodeId,
+    shard_count: u16,
 ) {
     if ctx.leads(METADATA_GROUP) {
         let targets = shards_of(node, shard_count).collect();

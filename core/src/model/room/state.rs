@@ -186,7 +186,8 @@ impl Room {
     pub(crate) fn kick(
         &mut self,
         channel: &ChannelId,
-        (uids, seconds): (&[Name], u32),
+        uids: &[Name],
+        seconds: u32,
         time_ms: i64,
         rows: &mut Vec<Row>,
     ) {
@@ -270,7 +271,7 @@ mod tests {
         let update =
             RoomUpdate { slow_mode: Some(258), backlog: Some(7), secret, ..RoomUpdate::default() };
         room.update(&channel, update, &mut rows);
-        room.kick(&channel, (&["ann".into()], 1), 24, &mut rows);
+        room.kick(&channel, &["ann".into()], 1, 24, &mut rows);
         let expected = [
             ("o", "\0\x14\x01\x02\0\x07\0\0\0\0\0\0\0\x01key"),
             ("oann", "\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\0\x01"),
@@ -283,12 +284,12 @@ mod tests {
     fn only_bars_in_force_count_against_the_limit() {
         let (channel, mut room) = (ChannelId::new("r", 9), Room::default());
         let uids: Vec<Name> = (0..BAR_COUNT_MAX).map(|n| n.to_string().into()).collect();
-        room.kick(&channel, (&uids, 10), 0, &mut Vec::new());
+        room.kick(&channel, &uids, 10, 0, &mut Vec::new());
         assert!(
             room.can_bar(&["7".into()], [].iter(), 1)
                 && !room.can_bar(&["new".into()], [].iter(), 1)
         );
-        room.kick(&channel, (&["7".into()], 0), 1, &mut Vec::new());
+        room.kick(&channel, &["7".into()], 0, 1, &mut Vec::new());
         assert!(room.can_bar(&["new".into(), "new".into()], [].iter(), 1));
         assert_eq!((room.bar_count(9_999), room.bar_count(10_000)), (BAR_COUNT_MAX - 1, 0));
     }
@@ -301,7 +302,7 @@ mod tests {
             for (uids, seconds, delay_ms) in kicks {
                 time_ms += delay_ms;
                 let uids: Vec<Name> = uids.into_iter().map(Name::from).collect();
-                room.kick(&channel, (&uids, seconds), time_ms, &mut rows);
+                room.kick(&channel, &uids, seconds, time_ms, &mut rows);
                 prop_assert!(room.bars.values().all(|bar| bar.until_ms + ENDED_BAR_MS > time_ms));
             }
             let mut loaded = Room::default();

@@ -125,7 +125,7 @@ impl CachedHistory {
         let ordinals = SeqRange { first, last: gaps.ordinal(window.last), ..window };
         match ordinals.resolve(gaps.ordinal(self.last_seq)) {
             Some((low, _)) if gaps.seq_at(low) < seq_min => None,
-            Some(ends) => Some(self.tail.range(ends, gaps)?.cloned().collect()),
+            Some((low, high)) => Some(self.tail.range(low, high, gaps)?.cloned().collect()),
             None => Some(Vec::new()),
         }
     }
@@ -195,7 +195,8 @@ impl HistoryCache {
         &mut self,
         channel: &ChannelId,
         version: HistoryVersion,
-        (uid, is_unreadable): (&Name, bool),
+        uid: &Name,
+        is_unreadable: bool,
     ) {
         if self.version(channel) == version
             && let Some(end) = self.channels.get(channel)
@@ -276,7 +277,8 @@ impl HistoryCache {
         &mut self,
         query: &SummaryQuery,
         version: HistoryVersion,
-        (uid, view): (&Name, &ChannelView),
+        uid: &Name,
+        view: &ChannelView,
         summary: &Summary,
     ) {
         let channel = &query.channel;
@@ -399,7 +401,8 @@ mod tests {
         recents.insert_summary(
             &query(0, 2, 0),
             version,
-            (&"bob".into(), &ChannelView::default()),
+            &"bob".into(),
+            &ChannelView::default(),
             &summary,
         );
         recents
@@ -433,7 +436,7 @@ mod tests {
         let mut recents = HistoryCache::default();
         let version = recents.version(&channel());
         let summary = Summary { last_seq: 9, recents: vec![newest], ..Summary::default() };
-        recents.insert_summary(query, version, (&"bob".into(), view), &summary);
+        recents.insert_summary(query, version, &"bob".into(), view, &summary);
         recents
     }
 
@@ -497,8 +500,8 @@ mod tests {
         let reader = |number: usize| Name::from(number.to_string());
         for reader in (0..1_050).map(reader) {
             let version = recents.version(&channel());
-            recents.insert_summary(&query(0, 1, 0), version, (&reader, &view), &summary);
-            recents.insert_access(&channel(), version, (&reader, false));
+            recents.insert_summary(&query(0, 1, 0), version, &reader, &view, &summary);
+            recents.insert_access(&channel(), version, &reader, false);
             recents.limit_readers(&channel(), size_max);
             assert!(recents.size() <= base_size + size_max);
         }

@@ -124,11 +124,13 @@ impl StateCache {
         &mut self,
         ctx: &mut Context,
         caller: Caller,
-        (reader, channel, window): (Name, ChannelId, SeqRange),
+        reader: Name,
+        channel: ChannelId,
+        window: SeqRange,
     ) {
         let SeqRange { first, last, count_max, from_start } = window;
-        if let Some(found) = self.history.messages(&reader, &channel, window) {
-            return reply_messages(ctx, caller, found, from_start);
+        if let Some((messages, view)) = self.history.messages(&reader, &channel, window) {
+            return reply_messages(ctx, caller, messages, view, from_start);
         }
         let goes_to_end =
             !from_start && last >= self.history.last_seq(&channel).unwrap_or(u64::MAX);
@@ -145,7 +147,9 @@ impl StateCache {
         &mut self,
         ctx: &mut Context,
         caller: Caller,
-        (raft_group, reader, read): (RaftGroupId, Name, Read),
+        raft_group: RaftGroupId,
+        reader: Name,
+        read: Read,
     ) {
         let purpose =
             ReadPurpose::Messages(MessagesRead { caller, from_start: true, end_of: None });
@@ -161,9 +165,9 @@ impl StateCache {
                     self.history.insert_messages(&channel, version, (&reader, &view), &messages);
                     self.history.limit_readers(&channel, readers_size_max(ctx));
                 }
-                reply_messages(ctx, caller, (messages, view), from_start);
+                reply_messages(ctx, caller, messages, view, from_start);
             }
-            (Rows::Found(found), Some(view)) => reply_found(ctx, caller, (found, view)),
+            (Rows::Found(found), Some(view)) => reply_found(ctx, caller, found, view),
             (Rows::Streams(streams), _) => reply_streams(ctx, caller, streams, anchors),
             _ => ctx.reply(caller, Reply::Failed(Failure::Storage)),
         }
@@ -174,12 +178,14 @@ impl StateCache {
         &mut self,
         ctx: &mut Context,
         caller: Caller,
-        (raft_group, uid, items): (RaftGroupId, Name, Vec<SummaryQuery>),
+        raft_group: RaftGroupId,
+        uid: Name,
+        items: Vec<SummaryQuery>,
         usage: SummaryUse,
     ) {
         let known = |item| {
-            let found = self.known_summary(&uid, item, &usage)?;
-            Some(visible_summary(ctx, caller, (item, &usage), found))
+            let (summary, view) = self.known_summary(&uid, item, &usage)?;
+            Some(visible_summary(ctx, caller, item, &usage, summary, view))
         };
         if let Some(summaries) = items.iter().map(known).collect() {
             return usage.finish(ctx, caller, summaries);
@@ -248,15 +254,15 @@ impl StateCache {
                 summary.last_seq = summary.last_seq.max(floor);
                 (summary, ChannelView { floor, ..view })
             } else {
-                self.history.insert_summary(&query, version, (&uid, &view), &summary);
+                self.history.insert_summary(&query, version, &uid, &view, &summary);
                 (summary, view)
             };
             if !knows_membership {
-                self.history.insert_access(&query.channel, version, (&uid, is_unreadable));
+                self.history.insert_access(&query.channel, version, &uid, is_unreadable);
             }
             self.history.limit_readers(&query.channel, readers_size_max(ctx));
             view.is_unreadable = is_unreadable && !usage.admits(&query.channel, &uid);
-            visible.push(visible_summary(ctx, caller, (&query, &usage), (summary, view)));
+            visible.push(visible_summary(ctx, caller, &query, &usage, summary, view));
         }
         usage.finish(ctx, caller, visible);
     }
@@ -266,7 +272,8 @@ impl StateCache {
         &mut self,
         ctx: &mut Context,
         caller: Caller,
-        (uid, items): (&Name, &[SummaryQuery]),
+        uid: &Name,
+        items: &[SummaryQuery],
         usage: &SummaryUse,
     ) {
         let is_local = caller.from.node == ctx.settings.node;
@@ -276,8 +283,8 @@ impl StateCache {
             if !ctx.has_lease(item.channel.raft_group(raft_group_count)) {
                 return None;
             }
-            let found = self.known_summary(uid, item, usage)?;
-            let summary = visible_summary(ctx, caller, (item, usage), found);
+            let (summary, view) = self.known_summary(uid, item, usage)?;
+            let summary = visible_summary(ctx, caller, item, usage, summary, view);
             left = left.checked_sub(content_size(&summary.recents))?;
             Some(summary)
         };

@@ -42,7 +42,8 @@ fn visibility(view: &ChannelView) -> Visibility {
 pub(super) fn reply_messages(
     ctx: &mut Context,
     caller: Caller,
-    (mut messages, view): (Vec<SharedMessage>, ChannelView),
+    mut messages: Vec<SharedMessage>,
+    view: ChannelView,
     from_start: bool,
 ) {
     redact(ctx, &view.hidden, &mut messages);
@@ -61,7 +62,8 @@ pub(super) fn reply_messages(
 pub(super) fn reply_found(
     ctx: &mut Context,
     caller: Caller,
-    (mut found, view): (Vec<Option<SharedMessage>>, ChannelView),
+    mut found: Vec<Option<SharedMessage>>,
+    view: ChannelView,
 ) {
     redact(ctx, &view.hidden, found.iter_mut().flatten());
     if caller.from.node != ctx.settings.node {
@@ -117,8 +119,10 @@ pub(super) fn reply_streams(
 pub(super) fn visible_summary(
     ctx: &Context,
     caller: Caller,
-    (query, usage): (&SummaryQuery, &SummaryUse),
-    (mut summary, view): (Summary, ChannelView),
+    query: &SummaryQuery,
+    usage: &SummaryUse,
+    mut summary: Summary,
+    view: ChannelView,
 ) -> Summary {
     if view.is_unreadable && !matches!(usage, SummaryUse::Backend) {
         return Summary { is_outsider: true, ..Summary::default() };

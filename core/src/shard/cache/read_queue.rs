@@ -1,9 +1,12 @@
 //! Flow control for the storage reads of API callers on any node
 //! (docs/operate/flow-control.md#reads).
 //!
-//! A shard passes a window of them to storage. The rest wait here in order, where they pin no
-//! snapshot, force no commit and can be dropped. Other loads for the cache never wait here, so a
-//! login or send that needs the same rows starts its own.
+//! Callers can request reads faster than storage serves them, and a read that waits in storage pins
+//! a snapshot, can force a commit and cannot be dropped. So a shard passes only a window of them to
+//! storage, and the rest wait here in order.
+//!
+//! Other loads for the cache never wait here, so a login or send that needs the same rows starts
+//! its own.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -16,7 +19,12 @@ use crate::{
     },
     peer::envelope::ShardRequest,
     request::{Failure, Reply},
-    shard::{context::Context, memory::Charge, routing::Caller, task::Task},
+    shard::{
+        context::Context,
+        memory::Charge,
+        routing::{Caller, Incoming},
+        task::Task,
+    },
     util::map::Set,
 };
 
@@ -124,9 +132,10 @@ impl StateCache {
     pub(crate) fn queue_channel_load(
         &mut self,
         ctx: &mut Context,
-        (caller, request): (Caller, &Arc<ShardRequest>),
+        incoming: Incoming<'_>,
         channel: ChannelId,
     ) {
+        let Incoming { caller, request } = incoming;
         let raft_group = ctx.raft_group_of(&channel.id);
         self.submit(ctx, caller, raft_group, Work::Channel(channel, request.clone()));
     }
@@ -167,6 +176,7 @@ impl StateCache {
                 }
             }
         }
+        // Only work that has started a storage read takes a place in the window.
         if self.reads.last != before {
             self.queue.running.insert(ReadId(self.reads.last));
         }

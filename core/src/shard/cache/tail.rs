@@ -94,7 +94,8 @@ impl Tail {
     /// The messages with these ordinals, if all are cached.
     pub(crate) fn range(
         &self,
-        (low, high): (u64, u64),
+        low: u64,
+        high: u64,
         gaps: &SeqGaps,
     ) -> Option<vec_deque::Iter<'_, SharedMessage>> {
         let first = gaps.ordinal(self.first_seq()?);
@@ -115,8 +116,8 @@ mod tests {
         Arc::new(Message { seq, payload: vec![0; size].into(), ..Message::example() })
     }
 
-    fn seqs(tail: &Tail, range: (u64, u64)) -> Option<Vec<u64>> {
-        Some(tail.range(range, &SeqGaps::NONE)?.map(|message| message.seq).collect())
+    fn seqs(tail: &Tail, (low, high): (u64, u64)) -> Option<Vec<u64>> {
+        Some(tail.range(low, high, &SeqGaps::NONE)?.map(|message| message.seq).collect())
     }
 
     #[test]

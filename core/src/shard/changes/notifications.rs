@@ -78,7 +78,8 @@ pub(super) fn count_of(change: &Change) -> usize {
 pub(in crate::shard) fn notify(
     ctx: &mut Context,
     channel: &mut Channel,
-    (old_counter, events): (u64, &[ChangeEvent]),
+    old_counter: u64,
+    events: &[ChangeEvent],
     deliveries: &mut Vec<PendingDelivery>,
 ) {
     for event in events {
@@ -192,7 +193,12 @@ pub(in crate::shard) fn notify_member(
         ..message_of(ctx, channel, Some(&uid), Notification::Sync(SyncFeed::Chat))
     };
     let plan = Part::plan(vec![uid], ctx.settings.raft_group_count);
-    delivery.deliver(ctx, cache, (Arc::new(message), Some(plan)), (Except::None, Completion::None));
+    let pending = PendingDelivery {
+        message: Arc::new(message),
+        recipients: Some(plan),
+        except: Except::None,
+    };
+    delivery.deliver(ctx, cache, pending, Completion::None);
 }
 
 /// Tells a chat's other recipients that a user is typing, unless that would delay messages.
@@ -219,8 +225,8 @@ impl Audience {
         delivery: &mut Delivery,
         notification: Notification<'_>,
     ) {
-        for PendingDelivery { message, recipients, except } in self.deliveries(ctx, notification) {
-            delivery.deliver(ctx, cache, (message, recipients), (except, Completion::None));
+        for pending in self.deliveries(ctx, notification) {
+            delivery.deliver(ctx, cache, pending, Completion::None);
         }
     }
 

@@ -24,9 +24,11 @@ use crate::{
     util::{map::Map, warning::Warning},
 };
 
-/// The channels that had a change or a push since the last housekeeping pass.
 #[derive(Debug, Default)]
-pub(crate) struct Pushes(Map<ChannelId, Progress>);
+pub(crate) struct Pushes {
+    /// The channels that had a change or a push since the last housekeeping pass.
+    by_channel: Map<ChannelId, Progress>,
+}
 
 #[derive(Debug)]
 struct Progress {
@@ -61,18 +63,18 @@ impl Pushes {
         after: u64,
         through: u64,
     ) {
-        if let Some(progress) = self.0.get_mut(&channel) {
+        if let Some(progress) = self.by_channel.get_mut(&channel) {
             progress.latest = through;
             return;
         }
         let mut progress = Progress { pushed: after, latest: through, is_reading: false };
         progress.try_read(ctx, cache, &channel);
-        self.0.insert(channel, progress);
+        self.by_channel.insert(channel, progress);
     }
 
     /// Starts the merged pushes. A former leader drops them, because its members may be stale.
     pub(crate) fn flush(&mut self, ctx: &mut Context, cache: &mut StateCache) {
-        self.0.retain(|channel, progress| {
+        self.by_channel.retain(|channel, progress| {
             let is_active =
                 progress.pushed < progress.latest && ctx.leads(ctx.raft_group_of(&channel.id));
             if is_active && !progress.is_reading {
@@ -86,12 +88,13 @@ impl Pushes {
     pub(crate) fn on_read(
         &mut self,
         ctx: &mut Context,
-        (cache, delivery): (&mut StateCache, &mut Delivery),
+        cache: &mut StateCache,
+        delivery: &mut Delivery,
         channel: &ChannelId,
         rows: Rows,
     ) {
         let is_leader = ctx.leads(ctx.raft_group_of(&channel.id));
-        let Some(progress) = self.0.get_mut(channel) else { return };
+        let Some(progress) = self.by_channel.get_mut(channel) else { return };
         progress.is_reading = false;
         // An expired read is repeated in the next pass. Syncs would add to storage's overload.
         if !is_leader || matches!(rows, Rows::Expired) {
@@ -105,9 +108,15 @@ impl Pushes {
             ctx.warn(warning.reason(failure_of(&rows)));
             None
         };
-        let push = if let Some(Page::Push(push)) = page { Some(push) } else { None };
-        progress.pushed = push.as_ref().map_or(progress.latest, |push| push.counter);
-        let Some(events) = push.and_then(|push| push.events) else {
+        let events = if let Some(Page::Push(push)) = page {
+            progress.pushed = push.counter;
+            push.events
+        } else {
+            // The sync below covers every change so far.
+            progress.pushed = progress.latest;
+            None
+        };
+        let Some(events) = events else {
             return everyone.deliver(ctx, cache, delivery, Notification::Sync(SyncFeed::Chat));
         };
         for PushedEvent { audience, messages } in events {
@@ -129,6 +138,6 @@ impl Pushes {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_channel.is_empty()
     }
 }

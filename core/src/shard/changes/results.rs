@@ -31,10 +31,10 @@ pub(super) fn is_recorded(operation: &Operation) -> bool {
 /// The tags are part of the storage format.
 pub(in crate::shard) fn record(replica: &mut Replica, key: [u8; 16], result: &ChangeResult) {
     let digest = u128::from_le_bytes(key);
-    let record = match *result {
+    let (id, seq) = match *result {
         Ok(Changed::Done) => (0, 0),
         Ok(Changed::Edited { seq, version, updated_ms }) => {
-            replica.dedupe.insert(!digest, (updated_ms, version));
+            replica.dedupe.insert(!digest, updated_ms, version);
             (1, seq)
         }
         Ok(Changed::Trimmed { floor, has_advanced: false }) => (2, floor),
@@ -48,7 +48,7 @@ pub(in crate::shard) fn record(replica: &mut Replica, key: [u8; 16], result: &Ch
         Err(ChangeError::NotUpdatable) => (-5, 0),
         Err(ChangeError::Exhausted) => (-6, 0),
     };
-    replica.dedupe.insert(digest, record);
+    replica.dedupe.insert(digest, id, seq);
 }
 
 pub(in crate::shard) fn find(replica: &Replica, key: [u8; 16]) -> Option<ChangeResult> {

@@ -17,12 +17,13 @@ use crate::{
 /// Whether a send may proceed now; otherwise it has been queued.
 pub(super) fn admit(
     ctx: &mut Context,
-    (task, epoch): (&Arc<SendTask>, Epoch),
+    task: &Arc<SendTask>,
+    epoch: Epoch,
     channel_recipients: usize,
 ) -> bool {
     let is_dry_run = task.recipients.as_ref().is_some_and(Vec::is_empty);
     let recipients = task.recipients.as_ref().map_or(channel_recipients, Vec::len);
-    if is_dry_run || ctx.flow.admit((task, epoch), recipients, ctx.now.mono_ms) {
+    if is_dry_run || ctx.flow.admit(task, epoch, recipients, ctx.now.mono_ms) {
         return true;
     }
     ctx.metrics.flow.sends_delayed += 1;
@@ -69,7 +70,7 @@ impl SendGate {
             }
             let code = Code::RateLimit;
             let outcome = SendOutcome::Done { message_id: task.message.id, seq: 0, code };
-            self.respond(ctx, raft_group, (&task, epoch), outcome);
+            self.respond(ctx, raft_group, &task, epoch, outcome);
             ctx.metrics.flow.rejected_by_channel += 1;
             notified.insert(Rejections { channel: channel.clone(), from, epoch, conn: None });
         }

@@ -32,7 +32,7 @@ use crate::{
         cache::{NeededCursors, StateCache},
         context::Context,
         replica::{Replicas, Waiter},
-        routing::{Caller, Destination, Requester},
+        routing::{Caller, Destination, Incoming, Requester},
     },
     util::map::Map,
 };
@@ -50,9 +50,12 @@ impl Cursors {
         &mut self,
         ctx: &mut Context,
         cache: &mut StateCache,
-        (caller, request): (Caller, &Arc<ShardRequest>),
-        (sender, trusted, base): (&Name, bool, &ChannelId),
+        incoming: Incoming<'_>,
+        sender: &Name,
+        trusted: bool,
+        base: &ChannelId,
     ) {
+        let Incoming { caller, request } = incoming;
         if !ctx.has_lease(base.raft_group(ctx.settings.raft_group_count)) {
             return ctx.respond(caller, ShardResponse::NotLeader);
         }
@@ -104,8 +107,10 @@ impl Cursors {
     pub(crate) fn on_command_count(
         &mut self,
         ctx: &mut Context,
-        (cache, replicas): (&mut StateCache, &mut Replicas),
-        (base, uids): (&ChannelId, Vec<Name>),
+        cache: &mut StateCache,
+        replicas: &mut Replicas,
+        base: &ChannelId,
+        uids: Vec<Name>,
         seq: Option<u64>,
     ) {
         if let Some(seq) = seq {
@@ -119,7 +124,8 @@ impl Cursors {
     pub(crate) fn on_delivered(
         &mut self,
         ctx: &mut Context,
-        (cache, replicas): (&mut StateCache, &mut Replicas),
+        cache: &mut StateCache,
+        replicas: &mut Replicas,
         base: &ChannelId,
         command_seq: u64,
     ) {

@@ -205,7 +205,7 @@ impl SendGate {
     fn deliver_unstored(&mut self, ctx: &mut Context, send: Decided<'_>, mut charges: Charges) {
         let Decided { raft_group, task, epoch, .. } = send;
         let done = SendOutcome::Done { message_id: task.message.id, seq: 0, code: Code::Success };
-        self.respond(ctx, raft_group, (task, epoch), done);
+        self.respond(ctx, raft_group, task, epoch, done);
         // A dry run has an empty recipient list, and does not start a room's slow mode.
         if task.recipients.as_ref().is_some_and(|plan| plan.is_empty()) {
             charges.room = None;
@@ -238,7 +238,7 @@ impl SendGate {
                 outcome = earlier;
             }
         }
-        self.respond(ctx, raft_group, (task, epoch), outcome);
+        self.respond(ctx, raft_group, task, epoch, outcome);
         if permission != Code::Success || code == Code::RateLimit {
             self.confirm_rejection(ctx, task, epoch, code);
         }

@@ -38,7 +38,7 @@ use crate::{
         cache::{Channel, Gated, StateCache},
         context::Context,
         replica::Replicas,
-        routing::{Caller, Destination, Rejections, Requester},
+        routing::{Destination, Incoming, Rejections, Requester},
         system_accounts::SystemAccounts,
         task::Task,
     },
@@ -103,7 +103,9 @@ impl SendGate {
         &mut self,
         ctx: &mut Context,
         authorizer: &mut Authorizer<'_>,
-        (task, epoch, after): (Arc<SendTask>, Epoch, u64),
+        task: Arc<SendTask>,
+        epoch: Epoch,
+        after: u64,
     ) {
         let raft_group = task.message.channel.raft_group(ctx.settings.raft_group_count);
         let fresh = Inflow { epoch, last: None, earlier_last: None, rejected: None };
@@ -158,7 +160,7 @@ impl SendGate {
         }
         let verdict = authorizer.authorize(ctx, &task);
         let is_denied = matches!(verdict, Verdict::Decided(code) if code != Code::Success);
-        if is_denied || admission::admit(ctx, (&task, epoch), recipients) {
+        if is_denied || admission::admit(ctx, &task, epoch, recipients) {
             self.decide_or_queue(ctx, authorizer, (raft_group, task, epoch), (verdict, waiting));
         }
     }
@@ -222,8 +224,10 @@ impl SendGate {
         &mut self,
         ctx: &mut Context,
         authorizer: &mut Authorizer<'_>,
-        (id, channel_id): (u64, &ChannelId),
-        (code, creates_sender_cursor): (Code, bool),
+        id: u64,
+        channel_id: &ChannelId,
+        code: Code,
+        creates_sender_cursor: bool,
     ) {
         let code = for_channel_type(code, channel_id.kind);
         let decided = match authorizer.cache.loaded_channel(channel_id) {
@@ -247,7 +251,7 @@ impl SendGate {
         task: &SendTask,
         epoch: Epoch,
     ) {
-        self.respond(ctx, raft_group, (task, epoch), SendOutcome::Retry);
+        self.respond(ctx, raft_group, task, epoch, SendOutcome::Retry);
     }
 
     /// Responds to the sending shard. After a retry request, all further sends of that epoch are
@@ -256,7 +260,8 @@ impl SendGate {
         &mut self,
         ctx: &mut Context,
         raft_group: RaftGroupId,
-        (task, epoch): (&SendTask, Epoch),
+        task: &SendTask,
+        epoch: Epoch,
         outcome: SendOutcome,
     ) {
         let SendTask { from, number, .. } = *task;
@@ -362,10 +367,12 @@ fn check_demo(channel: &Channel) -> Option<Code> {
 /// Serves a remote lookup: whether a sender may write to a user or channel that this shard leads.
 pub(crate) fn on_remote_lookup(
     ctx: &mut Context,
-    (cache, replicas): (&mut StateCache, &mut Replicas),
-    (caller, request): (Caller, &Arc<ShardRequest>),
+    cache: &mut StateCache,
+    replicas: &mut Replicas,
+    incoming: Incoming<'_>,
     lookup: &RemoteLookup,
 ) {
+    let Incoming { caller, request } = incoming;
     let channel_id = match lookup {
         RemoteLookup::Person { receiver, .. } => ChannelId::new(receiver.clone(), kind::PERSON),
         RemoteLookup::Member { channel, .. } | RemoteLookup::Commands { base: channel, .. } => {

@@ -50,7 +50,9 @@ impl Fixture {
         gate.on_send(
             ctx,
             &mut Authorizer { cache, replicas, system_accounts },
-            (Arc::new(task), epoch, after),
+            Arc::new(task),
+            epoch,
+            after,
         );
     }
 
@@ -67,7 +69,7 @@ impl Fixture {
     fn respond(&mut self, lookup: u64, code: Code) {
         let Self { ctx, gate, cache, replicas, system_accounts, channel } = self;
         let authorizer = &mut Authorizer { cache, replicas, system_accounts };
-        gate.on_verdict(ctx, authorizer, (lookup, &*channel), (code, false));
+        gate.on_verdict(ctx, authorizer, lookup, &*channel, code, false);
     }
 
     /// The send responses since the last call. `None` is a retry request.

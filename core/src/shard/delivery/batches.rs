@@ -185,7 +185,8 @@ impl Delivery {
         ctx: &mut Context,
         to: ShardAddr,
         push: BatchContent,
-        (job, parts): (&Job, &[Part]),
+        job: &Job,
+        parts: &[Part],
     ) {
         let is_own = job.completion.is_own_message() && ctx.routing.has_peers();
         let recipients = is_own.then(|| (parts.into(), job.except));
@@ -324,7 +325,7 @@ impl Delivery {
         self.outgoing.retain(|to, _| to.node != node);
         self.completions.forget_node(node);
         self.clearances.forget_node(node);
-        self.missed.retain(|(at, _), _| at.node != node);
+        self.missed.retain(|source, _| source.at.node != node);
     }
 
     /// Reroutes the batches for presence owners on a node that has died or restarted, possibly with

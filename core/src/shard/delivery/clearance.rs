@@ -96,7 +96,8 @@ impl Delivery {
         &mut self,
         ctx: &mut Context,
         presence: &Presence,
-        (from, id): (ShardAddr, u64),
+        from: ShardAddr,
+        id: u64,
     ) {
         self.update_clearance(ctx, presence);
         self.clearances.watchers.insert(from, id);
@@ -107,7 +108,7 @@ impl Delivery {
     /// Clears the nodes that have no sessions left to close.
     pub(super) fn update_clearance(&mut self, ctx: &mut Context, presence: &Presence) {
         let is_clear = |node: &NodeId| {
-            !self.missed.keys().any(|(at, _)| at.node == *node)
+            !self.missed.keys().any(|source| source.at.node == *node)
                 && !self.completions.pending_closes.has_node(*node)
                 && !presence.has_overlooked(ctx, *node)
         };

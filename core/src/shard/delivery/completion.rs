@@ -108,7 +108,8 @@ impl Completions {
     pub(crate) fn enter_window(
         &mut self,
         ctx: &mut Context,
-        (message, recipients): (&SharedMessage, usize),
+        message: &SharedMessage,
+        recipients: usize,
         parent: Completion,
     ) -> Completion {
         self.hold(parent);

@@ -33,7 +33,8 @@ impl LocalMembers {
         &mut self,
         ctx: &Context,
         users: &UserIndex,
-        (channel, plan): (&ChannelId, &DeliveryPlan),
+        channel: &ChannelId,
+        plan: &DeliveryPlan,
         mut visit: impl FnMut(&LocalSession),
     ) -> usize {
         if !Part::are_sets(plan) {
@@ -58,7 +59,7 @@ impl LocalMembers {
 
     pub(super) fn evict(&mut self, excess: usize, now_ms: u64) {
         // Every shard has an entry for every large channel of the cluster.
-        evict(&mut self.0, (excess, usize::MAX), now_ms);
+        evict(&mut self.0, excess, usize::MAX, now_ms);
     }
 
     pub(super) fn size(&self) -> usize {

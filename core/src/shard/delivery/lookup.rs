@@ -70,12 +70,12 @@ impl Delivery {
             false => remote.entry(shard).or_default().push(conn),
         });
         if !local.is_empty() {
-            self.push(ctx, sessions, (&job.message, &local), Completion::None);
+            self.push(ctx, sessions, &job.message, &local, Completion::None);
             local.clear();
         }
         for (shard, conns) in remote.drain(..) {
             let content = BatchContent::Push { message: job.message.clone(), conns };
-            self.send_push(ctx, shard, content, (job, std::slice::from_ref(part)));
+            self.send_push(ctx, shard, content, job, std::slice::from_ref(part));
         }
         (self.targets, self.remote_targets) = (local, remote);
         if !newer.is_empty() {
@@ -106,7 +106,7 @@ impl Delivery {
                 // Like the direct pushes before and after it, this one takes no detour through a batch.
                 self.queue_push(message, conns, Completion::None);
             } else {
-                self.send_push(ctx, shard, BatchContent::BulkPush { message, conns }, (job, parts));
+                self.send_push(ctx, shard, BatchContent::BulkPush { message, conns }, job, parts);
             }
         }
         count
@@ -190,7 +190,7 @@ impl Delivery {
         for (shard, conns) in targets {
             let content =
                 BatchContent::BulkPush { message: job.message.clone(), conns: conns.into() };
-            self.send_push(ctx, shard, content, (job, &served));
+            self.send_push(ctx, shard, content, job, &served);
         }
         if !newer.is_empty() {
             cost += self.push_to_newer(ctx, (job, &served), &newer, false) * LOOKUPS_PER_BATCH;
@@ -257,7 +257,8 @@ impl Delivery {
         &mut self,
         ctx: &Context,
         presence: &Presence,
-        (channel, part): (&ChannelId, &Part),
+        channel: &ChannelId,
+        part: &Part,
     ) -> ShardResponse {
         let raft_group = part.raft_group;
         let users = presence

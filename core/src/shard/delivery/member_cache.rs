@@ -30,7 +30,8 @@ pub(super) struct Cached<T> {
 /// Evicts idle entries, and the least recently used ones until `excess` bytes are freed.
 pub(super) fn evict<T>(
     cache: &mut Map<ChannelId, Cached<T>>,
-    (mut excess, count_max): (usize, usize),
+    mut excess: usize,
+    count_max: usize,
     now_ms: u64,
 ) -> Vec<ChannelId> {
     let is_due = |used_ms: u64, excess: usize| {
@@ -62,7 +63,8 @@ impl MemberCache {
     /// Sender: the deltas that bring the receiver to `members`, and the version it has after them.
     pub(super) fn advance(
         &mut self,
-        (channel, raft_group): (&ChannelId, RaftGroupId),
+        channel: &ChannelId,
+        raft_group: RaftGroupId,
         members: &MemberSet,
         now_ms: u64,
     ) -> (Vec<MemberDelta>, SetVersion) {
@@ -88,7 +90,7 @@ impl MemberCache {
 
     /// Sender: returns the channels that the receiver must forget too.
     pub(super) fn evict(&mut self, excess: usize, now_ms: u64) -> Vec<ChannelId> {
-        evict(&mut self.0, (excess, EVICTED_MAX), now_ms)
+        evict(&mut self.0, excess, EVICTED_MAX, now_ms)
     }
 
     /// Receiver: applies the next delta.

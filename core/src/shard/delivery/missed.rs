@@ -13,8 +13,12 @@ use crate::{
     util::map::Set,
 };
 
-/// A shard and the incarnation of its node.
-pub(super) type ShardIncarnation = (ShardAddr, u64);
+/// A shard during one run of its node. Its sessions end with that run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ShardIncarnation {
+    pub(crate) at: ShardAddr,
+    pub(crate) incarnation: u64,
+}
 
 /// The sessions of one shard that missed pushes. Bounded by the numbers of its sessions and of Raft
 /// groups.
@@ -67,7 +71,7 @@ impl Delivery {
         raft_groups: Vec<RaftGroupId>,
     ) {
         let peer = ctx.routing.peer(at.node);
-        let source = (at, peer.map_or(0, |peer| peer.incarnation));
+        let source = ShardIncarnation { at, incarnation: peer.map_or(0, |peer| peer.incarnation) };
         if at.node == ctx.settings.node || peer.is_some_and(|peer| !peer.dead) {
             if peer.is_some_and(|peer| !peer.up) {
                 self.report_to_peers(ctx, source, &conns, &raft_groups);
@@ -105,7 +109,7 @@ impl Delivery {
         mut conns: Vec<ConnId>,
         mut raft_groups: Vec<RaftGroupId>,
     ) -> (Vec<ConnId>, Vec<RaftGroupId>) {
-        self.clearances.revoke(ctx, source.0.node);
+        self.clearances.revoke(ctx, source.at.node);
         let missed = self.missed.entry(source).or_default();
         conns.retain(|conn| missed.conns.insert(*conn));
         raft_groups.retain(|raft_group| missed.raft_groups.insert(*raft_group));
@@ -133,10 +137,11 @@ impl Delivery {
         &mut self,
         ctx: &mut Context,
         other: NodeId,
-        (at, incarnation): ShardIncarnation,
+        source: ShardIncarnation,
         conns: &[ConnId],
         raft_groups: &[RaftGroupId],
     ) {
+        let ShardIncarnation { at, incarnation } = source;
         let peer = ctx.routing.peer(other).filter(|peer| peer.up);
         if let Some(peer) = peer
             && other != at.node
@@ -163,10 +168,11 @@ impl Delivery {
     pub(crate) fn on_missed(
         &mut self,
         ctx: &mut Context,
-        (at, incarnation): ShardIncarnation,
+        source: ShardIncarnation,
         conns: Vec<ConnId>,
         raft_groups: Vec<RaftGroupId>,
     ) {
+        let ShardIncarnation { at, incarnation } = source;
         match ctx.routing.peer(at.node) {
             Some(peer) if peer.up => {
                 // A restarted node has none of its earlier sessions.
@@ -175,7 +181,7 @@ impl Delivery {
                 }
             }
             Some(_) | None => {
-                self.record_missed(ctx, (at, incarnation), conns, raft_groups);
+                self.record_missed(ctx, source, conns, raft_groups);
             }
         }
     }
@@ -185,14 +191,14 @@ impl Delivery {
     pub(crate) fn close_missed(&mut self, ctx: &mut Context, node: NodeId, incarnation: u64) {
         let sources = self.missed.keys();
         let sources: Vec<ShardIncarnation> =
-            sources.filter(|(at, _)| at.node == node).copied().collect();
+            sources.filter(|source| source.at.node == node).copied().collect();
         for source in sources {
             if let Some(Missed { conns, raft_groups }) = self.missed.swap_remove(&source)
-                && source.1 == incarnation
+                && source.incarnation == incarnation
             {
                 self.mark_missed(
                     ctx,
-                    source.0,
+                    source.at,
                     conns.into_iter().collect(),
                     raft_groups.into_iter().collect(),
                 );

@@ -43,7 +43,7 @@ use self::{
     clearance::Clearances,
     jobs::{Job, Jobs, Recipients},
     local_members::LocalMembers,
-    missed::{Missed, ShardIncarnation},
+    missed::Missed,
     multicast::Arrival,
     online_index::OnlineIndexes,
     outgoing::Outgoing,
@@ -51,11 +51,12 @@ use self::{
     pushes::Push,
     unrouted::{DeliveryTarget, UnroutedQueue},
 };
-pub(crate) use self::{completion::Completions, pacing::ClientOutput};
+pub(crate) use self::{completion::Completions, missed::ShardIncarnation, pacing::ClientOutput};
 use super::{
     cache::StateCache,
     context::Context,
     flow::{self, FairQueue},
+    replica::PendingDelivery,
     schedule::Status,
     task::{Completion, FanOut, RoomTask, Task},
 };
@@ -197,27 +198,28 @@ impl Delivery {
         !self.unrouted.is_empty() && self.unrouted.contains_key(&raft_group)
     }
 
-    /// Delivers a stored or transient message to `recipients`, or to its channel's recipients if
-    /// that is `None`.
+    /// Delivers a stored or transient message to its `recipients`, or to its channel's recipients
+    /// if that is `None`.
     pub(crate) fn deliver(
         &mut self,
         ctx: &mut Context,
         cache: &mut StateCache,
-        (message, recipients): (SharedMessage, Option<DeliveryPlan>),
-        (except, completion): (Except, Completion),
+        pending: PendingDelivery,
+        completion: Completion,
     ) {
-        let count = match &recipients {
+        let message = &pending.message;
+        let count = match &pending.recipients {
             Some(plan) => Part::count(plan),
             None if is_pair(message.channel.kind) => 2,
             None => cache
                 .loaded_channel(&message.channel)
                 .map_or(flow::UNKNOWN_RECIPIENTS, |channel| channel.recipient_estimate()),
         };
-        if !flow::is_windowed(&message, count) {
-            return self.route(ctx, cache, (message, recipients), (except, completion));
+        if !flow::is_windowed(message, count) {
+            return self.route(ctx, cache, pending, completion);
         }
-        let completion = self.completions.enter_window(ctx, (&message, count), completion);
-        self.route(ctx, cache, (message, recipients), (except, completion));
+        let completion = self.completions.enter_window(ctx, message, count, completion);
+        self.route(ctx, cache, pending, completion);
         self.completions.release(ctx, completion);
     }
 
@@ -225,9 +227,10 @@ impl Delivery {
         &mut self,
         ctx: &mut Context,
         cache: &mut StateCache,
-        (message, recipients): (SharedMessage, Option<DeliveryPlan>),
-        (except, completion): (Except, Completion),
+        pending: PendingDelivery,
+        completion: Completion,
     ) {
+        let PendingDelivery { message, recipients, except } = pending;
         let group_count = ctx.settings.raft_group_count;
         let plan = match recipients {
             Some(plan) => plan,
@@ -251,7 +254,7 @@ impl Delivery {
         if plan.is_empty() {
             warn_no_recipients(ctx, &message);
         }
-        self.deliver_plan(ctx, &message, &plan, (except, completion));
+        self.deliver_plan(ctx, &message, &plan, except, completion);
     }
 
     /// Delivers to the recipients of a channel that may need loading: the message's own, or a
@@ -282,7 +285,7 @@ impl Delivery {
                 None => return self.completions.hold(completion),
             }
         };
-        self.deliver_plan(ctx, &message, &plan, (except, completion));
+        self.deliver_plan(ctx, &message, &plan, except, completion);
         // A redelivery looks like a delayed first delivery, so the viewers' shards deduplicate.
         if base.kind == kind::LIVE && message.channel != base {
             self.completions.hold(completion);
@@ -463,8 +466,10 @@ impl Delivery {
     pub(crate) fn on_deliver(
         &mut self,
         ctx: &mut Context,
-        (message, mut parts): (SharedMessage, Parts),
-        (except, completion): (Except, Completion),
+        message: SharedMessage,
+        mut parts: Parts,
+        except: Except,
+        completion: Completion,
     ) {
         if let Completion::Batch(receipt) = completion {
             let raft_groups = parts.iter().map(|part| part.raft_group);

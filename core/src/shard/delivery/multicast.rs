@@ -29,15 +29,27 @@ pub(super) struct Arrival {
     pub(super) completion: Completion,
 }
 
+/// Where one transmission of a multicast goes.
+#[derive(Clone, Copy)]
+pub(super) struct Targets<'a> {
+    /// The nodes to send it to now.
+    pub(super) nodes: &'a [NodeId],
+    /// All paths of its route, by which a receiver detects a node that was omitted.
+    pub(super) paths: &'a Paths,
+}
+
 impl Delivery {
-    /// Sends a message to all shards of `nodes`.
+    /// Sends a message to all shards of the target nodes.
     pub(super) fn multicast(
         &mut self,
         ctx: &mut Context,
-        (message, plan): (&SharedMessage, &DeliveryPlan),
-        (nodes, paths): (&[NodeId], &Paths),
-        (except, completion): (Except, Completion),
+        message: &SharedMessage,
+        plan: &DeliveryPlan,
+        targets: Targets<'_>,
+        except: Except,
+        completion: Completion,
     ) {
+        let Targets { nodes, paths } = targets;
         let age_ms = ctx.now.clock_ms().saturating_sub(except.cutoff_ms()).max(0);
         let multicast = Arc::new(Multicast {
             message: message.clone(),
@@ -71,7 +83,8 @@ impl Delivery {
         &mut self,
         ctx: &mut Context,
         multicast: Arc<Multicast>,
-        (except, completion): (Except, Completion),
+        except: Except,
+        completion: Completion,
     ) {
         let Completion::Batch(receipt) = completion else { return };
         if receipt.from.node != ctx.settings.node {
@@ -98,7 +111,7 @@ impl Delivery {
             let Multicast { message, parts, unix_ms, .. } = &*multicast;
             let (sender, cutoff_ms) = (except.sender(), except.cutoff_ms());
             let (mut conns, mut newer) = (Vec::new(), Vec::new());
-            cost += self.local_members.find(ctx, users, (&message.channel, parts), |session| {
+            cost += self.local_members.find(ctx, users, &message.channel, parts, |session| {
                 if session.since_ms - i64::from(DRIFT_MS) > cutoff_ms {
                     newer.push(session.conn);
                 } else if sender != Some(ctx.session(session.conn))

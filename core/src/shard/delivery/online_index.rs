@@ -164,7 +164,7 @@ impl OnlineIndexes {
     }
 
     pub(super) fn evict(&mut self, excess: usize, now_ms: u64) {
-        evict(&mut self.0, (excess, EVICTED_MAX), now_ms);
+        evict(&mut self.0, excess, EVICTED_MAX, now_ms);
     }
 
     pub(super) fn size(&self) -> usize {

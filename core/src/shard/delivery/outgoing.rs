@@ -154,7 +154,7 @@ impl Outgoing {
     fn sync(&mut self, ctx: &mut Context, channel: &ChannelId, part: &Part) -> Option<SetVersion> {
         let members = part.uids.as_set().filter(|_| self.has_credit(ctx))?;
         let (deltas, set) =
-            self.members.advance((channel, part.raft_group), members, ctx.now.mono_ms);
+            self.members.advance(channel, part.raft_group, members, ctx.now.mono_ms);
         for delta in deltas {
             self.transmit(ctx, BatchContent::Members(Box::new(delta)), None);
         }

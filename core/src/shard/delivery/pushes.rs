@@ -78,7 +78,8 @@ impl Delivery {
         &mut self,
         ctx: &mut Context,
         sessions: &mut Sessions,
-        (message, conns): (&SharedMessage, &[ConnId]),
+        message: &SharedMessage,
+        conns: &[ConnId],
         completion: Completion,
     ) {
         if self.pushes.contains(&message.channel) {

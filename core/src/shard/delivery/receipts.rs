@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn g8_receipt_after_resumed_completes_nothing() {
         let (mut ctx, mut delivery) = after(push());
-        ctx.routing.set_up(SENDER.node, (1, 2), 0);
+        ctx.routing.set_up(SENDER.node, 1, 2, 0);
         delivery.send_batch(&mut ctx, SENDER, push(), Completion::None);
         let take_number = |ctx: &mut Context| {
             let Effect::Forward { envelope, .. } = ctx.out.effects.pop()? else { return None };
@@ -139,7 +139,7 @@ mod tests {
         delivery.pause_batches(&mut ctx, SENDER.node);
         delivery.retransmit_to_shard(&mut ctx, SENDER);
         delivery.on_delivered(&mut ctx, SENDER, number, &[]);
-        ctx.routing.set_up(SENDER.node, (1, 2), 0);
+        ctx.routing.set_up(SENDER.node, 1, 2, 0);
         delivery.retransmit_to_node(&mut ctx, SENDER.node);
         assert_eq!(take_number(&mut ctx), Some(number.wrapping_add(1)));
     }

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Delivery, batches::exclude_newer_sessions};
+use super::{Delivery, batches::exclude_newer_sessions, multicast::Targets};
 use crate::{
     model::{
         channel_info::kind::is_pair,
@@ -176,7 +176,8 @@ impl Delivery {
         ctx: &mut Context,
         message: &SharedMessage,
         plan: &DeliveryPlan,
-        (except, inside): (Except, Completion),
+        except: Except,
+        inside: Completion,
     ) {
         // A change event needs no order, so one for a single user need not follow a multicast.
         let is_private = message.is_change_event() && Part::count(plan) == 1;
@@ -230,7 +231,8 @@ impl Delivery {
     ) {
         self.completions.hold(completion);
         if let Some((paths, all)) = paths {
-            self.multicast(ctx, (message, plan), (&paths.multicast, all), (except, completion));
+            let targets = Targets { nodes: &paths.multicast, paths: all };
+            self.multicast(ctx, message, plan, targets, except, completion);
             for &node in &paths.detour {
                 ctx.metrics.flow.detours += 1;
                 let ms = except.cutoff_ms().min(ctx.now.clock_ms());

@@ -203,7 +203,8 @@ impl Flow {
     /// [`Self::resign`] returns it.
     pub(crate) fn admit(
         &mut self,
-        (task, epoch): (&Arc<SendTask>, Epoch),
+        task: &Arc<SendTask>,
+        epoch: Epoch,
         recipients: usize,
         now_ms: u64,
     ) -> bool {

@@ -7,7 +7,7 @@ use crate::{
     model::id::ShardId,
     peer::envelope::Envelope,
     settings::Settings,
-    shard::{task::Task, testing::context},
+    shard::{context::Ack, task::Task, testing::context},
 };
 
 /// Sends a message from a session to a group channel. Returns its moderation number.
@@ -82,7 +82,10 @@ fn full_queue_applies_fallback_verdict() {
     assert_eq!(released(&mut ctx), [-1]);
     // A send that would overtake others is rejected instead.
     assert!(send(&mut ctx, (1, 0), -2).is_none() && released(&mut ctx).is_empty());
-    assert!(matches!(ctx.acks.pop_back(), Some((_, (-2, 0, Reason::Code(Code::SystemError))))));
+    assert!(matches!(
+        ctx.acks.pop_back(),
+        Some((_, Ack { message_id: -2, seq: 0, reason: Reason::Code(Code::SystemError) }))
+    ));
     assert_eq!((ctx.metrics.hooks.full, ctx.hooks.count), (2, COUNT_MAX));
     assert_eq!((ctx.metrics.hooks.unknown_passed, ctx.metrics.hooks.unknown_rejected), (1, 1));
 }

@@ -1,6 +1,6 @@
 //! Requests for one shard's unreplicated state: connections, metrics and known leaders.
 
-use super::table::requests;
+use super::table::{Incoming, requests};
 use crate::{
     model::id::{RaftGroupId, ShardAddr},
     release::format,
@@ -12,14 +12,14 @@ requests! {
     Leaders {} => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             shard.ctx.reply(caller, Reply::Leaders(leader_shards(&shard.ctx)));
         },
     }
     Connections {} => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let list = shard.sessions.infos(&shard.ctx);
             shard.ctx.reply(caller, Reply::Connections(list));
         },
@@ -27,15 +27,15 @@ requests! {
     CloseConnection { uid, conn, kick } => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
-            shard.sessions.close_connection(&mut shard.ctx, &uid, (conn, kick));
+        serve: |shard, Incoming { caller, .. }| {
+            shard.sessions.close_connection(&mut shard.ctx, &uid, conn, kick);
             shard.ctx.reply(caller, Reply::Done);
         },
     }
     Metrics {} => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let metrics = Box::new(shard.metrics());
             shard.ctx.reply(caller, Reply::Metrics(metrics));
         },
@@ -43,7 +43,7 @@ requests! {
     Throttled {} => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let throttled = shard.ctx.flow.throttled(shard.ctx.now.mono_ms);
             shard.ctx.reply(caller, Reply::Throttled(throttled));
         },
@@ -51,7 +51,7 @@ requests! {
     Overload {} => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let overload = shard.sessions.overload(&shard.ctx).map(Box::new);
             shard.ctx.reply(caller, Reply::Overload(overload));
         },
@@ -59,7 +59,7 @@ requests! {
     Busiest {} => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let top = shard.ctx.top_channels.report(shard.ctx.now.mono_ms);
             shard.ctx.reply(caller, Reply::Busiest(top));
         },
@@ -68,7 +68,7 @@ requests! {
         format: format::RELEASE_0_6,
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let found = shard.ctx.recent_rejections.find(&filter, shard.ctx.now.unix_ms);
             shard.ctx.reply(caller, Reply::Rejections(Box::new(found)));
         },

@@ -35,7 +35,7 @@ requests! {
         adds_data: false,
         serve: |shard, incoming| {
             if let Some(reply) = shard.authenticate(incoming, &credentials) {
-                shard.ctx.reply(incoming.0, reply);
+                shard.ctx.reply(incoming.caller, reply);
             }
         },
     }
@@ -100,7 +100,8 @@ impl Shard {
     pub(in crate::shard) fn on_invalid_jwt_compared(
         &mut self,
         caller: RequestToken,
-        (uid, error): (&str, TokenError),
+        uid: &str,
+        error: TokenError,
         response: ShardResponse,
     ) {
         let failed = Reply::Failed(Failure::NoLeader);
@@ -118,9 +119,10 @@ impl Shard {
     /// Returns the reply, unless the request was rejected or will be replayed.
     fn authenticate(
         &mut self,
-        (caller, request): Incoming<'_>,
+        incoming: Incoming<'_>,
         Credentials { uid, device_flag, proof }: &Credentials,
     ) -> Option<Reply> {
+        let Incoming { caller, request } = incoming;
         if self.ctx.are_logins_paused {
             return Some(Reply::Failed(Failure::NoLeader));
         }

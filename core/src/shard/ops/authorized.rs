@@ -6,8 +6,6 @@
 //! Read access comes from the channel's ID, the caches or a point lookup, and never loads a list.
 //! The send rule loads the channel, which applying the change needs anyway.
 
-use std::sync::Arc;
-
 use super::{
     check_lease,
     message::dry_run_message,
@@ -68,14 +66,15 @@ fn resume(request: &ShardRequest) -> Option<Authorized> {
 
 impl Shard {
     fn authorize(&mut self, incoming: Incoming<'_>, authorized: Authorized) {
-        let (ctx, (caller, request)) = (&mut self.ctx, incoming);
+        let ctx = &mut self.ctx;
+        let Incoming { caller, request } = incoming;
         let uid = &authorized.principal.uid;
         if self.cache.sheds_clients() {
             ctx.metrics.shed += 1;
             return ctx.reply(caller, Reply::Failed(Failure::Busy));
         }
         if let ChannelRequest::CachedSummaries(items) = &authorized.request {
-            return self.cache.cached_summaries(ctx, caller, (uid, items), &SummaryUse::Client);
+            return self.cache.cached_summaries(ctx, caller, uid, items, &SummaryUse::Client);
         }
         let channels = authorized.request.channels();
         let Some(raft_group) = channels.first().map(|first| ctx.raft_group_of(&first.id)) else {
@@ -101,19 +100,19 @@ impl Shard {
             }
             (channels.iter().map(lookup).collect(), SummaryUse::Access(request.clone()))
         };
-        self.cache.read_summaries(ctx, caller, (raft_group, uid.clone(), items), usage);
+        self.cache.read_summaries(ctx, caller, raft_group, uid.clone(), items, usage);
     }
 
     /// Resumes a request whose read access was looked up in storage.
     pub(in crate::shard) fn on_access_checked(&mut self, incoming: Incoming<'_>, may_read: bool) {
-        if let Some(authorized) = resume(incoming.1) {
+        if let Some(authorized) = resume(incoming.request) {
             self.on_read_checked(incoming, authorized, may_read);
         }
     }
 
     fn on_read_checked(&mut self, incoming: Incoming<'_>, authorized: Authorized, may_read: bool) {
         let Some(rule) = authorized.rule().filter(|_| may_read) else {
-            return self.deny(incoming.0, &authorized, Denial::Forbidden);
+            return self.deny(incoming.caller, &authorized, Denial::Forbidden);
         };
         let code =
             if rule.sends { self.check_send(incoming, &authorized) } else { Some(Code::Success) };
@@ -124,7 +123,8 @@ impl Shard {
 
     /// The SENDACK code of a message from the user. `None`: it waits for the channel or a lookup.
     fn check_send(&mut self, incoming: Incoming<'_>, authorized: &Authorized) -> Option<Code> {
-        let (ctx, (caller, request)) = (&mut self.ctx, incoming);
+        let ctx = &mut self.ctx;
+        let Incoming { caller, request } = incoming;
         if authorized.principal.send_ban {
             return Some(Code::SendBan);
         }
@@ -158,9 +158,10 @@ impl Shard {
     /// Resumes a change whose send rule was looked up in another Raft group.
     pub(in crate::shard) fn on_send_looked_up(
         &mut self,
-        (caller, request): (Caller, &Arc<ShardRequest>),
+        incoming: Incoming<'_>,
         response: &ShardResponse,
     ) {
+        let request = incoming.request;
         let code = match response {
             ShardResponse::Code(code) => *code,
             ShardResponse::Permit { .. } => Code::Success,
@@ -176,7 +177,7 @@ impl Shard {
             && let Some(channel) = authorized.request.channels().pop()
         {
             let code = for_channel_type(code, channel.kind);
-            self.on_send_checked((caller, request), (authorized, rule), code);
+            self.on_send_checked(incoming, (authorized, rule), code);
         }
     }
 
@@ -186,7 +187,7 @@ impl Shard {
         (authorized, rule): (Authorized, Rule),
         code: Code,
     ) {
-        let (ctx, caller) = (&mut self.ctx, incoming.0);
+        let (ctx, caller) = (&mut self.ctx, incoming.caller);
         if code == Code::SystemError {
             return ctx.reply(caller, Reply::Failed(Failure::Busy));
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{
     check_lease,
     stream_cleanup::reset_stream,
-    table::{commands, requests},
+    table::{Incoming, commands, requests},
 };
 use crate::{
     model::{
@@ -32,7 +32,7 @@ requests! {
         format: change.operation.format(),
         size: changes::size_of(change),
         adds_data: change.operation.adds_data(),
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let raft_group = shard.ctx.raft_group_of(&change.channel.id);
             if check_lease(&mut shard.ctx, caller, raft_group) {
                 shard.changes.push(&mut shard.ctx, caller, *change, None);
@@ -43,7 +43,7 @@ requests! {
         format: query.format(),
         size: query.size(),
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let raft_group = query.raft_group(shard.ctx.settings.raft_group_count);
             let mut query = query;
             if let Query::Sync(sync) = &mut *query {
@@ -167,7 +167,7 @@ fn report(
         && channel.command_base().is_none()
         && let Some(channel) = cache.loaded_channel(channel)
     {
-        notify(ctx, channel, (old_counter, &events), &mut output.deliveries);
+        notify(ctx, channel, old_counter, &events, &mut output.deliveries);
     }
     if has_webhook {
         let records =

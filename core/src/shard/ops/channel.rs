@@ -32,7 +32,7 @@ requests! {
     WriteChannel { channel, info, reset, members } => {
         size: uids_size(members),
         adds_data: !members.is_empty(),
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let mut commands = vec![Command::SetInfo { channel: channel.clone(), info }];
             commands.extend(membership_command(&channel, reset, members));
             shard.propose_flags(caller, &channel.id, commands);
@@ -42,7 +42,7 @@ requests! {
         format: flag_format(*flag),
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let id = channel.id.clone();
             shard.propose_flags(caller, &id, vec![Command::SetFlag { channel, flag, value }]);
         },
@@ -50,7 +50,7 @@ requests! {
     Disband { channel } => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let id = channel.id.clone();
             shard.propose_for(caller, &id, vec![Command::Disband { channel }]);
         },
@@ -61,7 +61,7 @@ requests! {
             let adds = matches!(change, ListChange::Add | ListChange::Set);
             adds && *list != List::Deny && !uids.is_empty()
         },
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let command = list_command(&channel, list, change, uids);
             shard.propose_for(caller, &channel.id, vec![command]);
         },

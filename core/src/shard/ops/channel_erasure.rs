@@ -50,7 +50,8 @@ fn reopened_by(command: &Command) -> Option<&ChannelId> {
 }
 
 impl Shard {
-    fn erase_if_disbanded(&mut self, (caller, request): Incoming<'_>, step: ChannelErasureStep) {
+    fn erase_if_disbanded(&mut self, incoming: Incoming<'_>, step: ChannelErasureStep) {
+        let Incoming { caller, request } = incoming;
         let raft_group = self.ctx.raft_group_of(&step.channel.id);
         let Some(replica) = self.leased(caller, raft_group) else {
             return;
@@ -68,17 +69,18 @@ impl Shard {
         if channel.info.is_some_and(|info| !info.disband) {
             return ctx.reply(caller, Reply::Failed(Failure::Conflict));
         }
-        step.into_request().serve(self, (caller, request));
+        step.into_request().serve(self, incoming);
     }
 
     /// A disbanding that is in flight does not matter: an erasure proposes its steps afterwards.
     fn write_if_open(
         &mut self,
-        (caller, request): Incoming<'_>,
+        incoming: Incoming<'_>,
         channel: ChannelId,
         reset: bool,
         members: Vec<Name>,
     ) {
+        let Incoming { caller, request } = incoming;
         let ctx = &mut self.ctx;
         if !check_lease(ctx, caller, ctx.raft_group_of(&channel.id)) {
             return;
@@ -89,8 +91,7 @@ impl Shard {
         if loaded.info.is_some_and(|info| info.disband) {
             return ctx.reply(caller, Reply::Failed(Failure::Conflict));
         }
-        Request::WriteChannel { channel, info: None, reset, members }
-            .serve(self, (caller, request));
+        Request::WriteChannel { channel, info: None, reset, members }.serve(self, incoming);
     }
 
     /// Whether a command would reopen a channel whose history is still being erased.

@@ -32,7 +32,7 @@ requests! {
     MarkFetched { uid, positions } => {
         size: positions_size(positions),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.mark_fetched(caller, uid, positions),
+        serve: |shard, Incoming { caller, .. }| shard.mark_fetched(caller, uid, positions),
     }
     AckFetched { uid } => {
         size: 0,
@@ -129,7 +129,7 @@ impl Shard {
     fn ack_fetched(&mut self, incoming: Incoming<'_>, uid: Name) {
         let has_fetched = self.with_user(incoming, &uid, |user| user.has_fetched());
         let id = uid.clone();
-        self.propose_if(incoming.0, has_fetched, &id, Command::AckFetched { uid });
+        self.propose_if(incoming.caller, has_fetched, &id, Command::AckFetched { uid });
     }
 
     /// Advances a command cursor only if it exists (docs/concepts/messages.md#acknowledgements).
@@ -142,21 +142,17 @@ impl Shard {
         let moves = |user: &mut User| user.reads_before(&channel, seq);
         let moves = self.with_user(incoming, &uid, moves);
         let id = uid.clone();
-        self.propose_if(incoming.0, moves, &id, ack(uid, channel, seq));
+        self.propose_if(incoming.caller, moves, &id, ack(uid, channel, seq));
     }
 
     /// Reads a device's cursors. Unless the device was the last to sync, its access is recorded
     /// first.
-    fn read_command_positions(
-        &mut self,
-        (caller, request): Incoming<'_>,
-        uid: Name,
-        device_id: Name,
-    ) {
+    fn read_command_positions(&mut self, incoming: Incoming<'_>, uid: Name, device_id: Name) {
+        let caller = incoming.caller;
         let positions = |user: &mut User| {
             user.synced_last(&device_id).then(|| user.command_positions(&device_id))
         };
-        match self.with_user((caller, request), &uid, positions) {
+        match self.with_user(incoming, &uid, positions) {
             Some(Some(positions)) => self.ctx.reply(caller, Reply::CommandPositions(positions)),
             Some(None) => {
                 let change = DeviceChange { uid, device_id, action: DeviceAction::Register };
@@ -167,7 +163,8 @@ impl Shard {
     }
 
     /// Updates a device's command cursors.
-    fn change_device(&mut self, (caller, request): Incoming<'_>, change: DeviceChange) {
+    fn change_device(&mut self, incoming: Incoming<'_>, change: DeviceChange) {
+        let caller = incoming.caller;
         let DeviceChange { uid, device_id, action } = &change;
         let inspect = |user: &mut User| match action {
             DeviceAction::Acknowledge { channel, seq } if user.has_command_device(device_id) => {
@@ -180,7 +177,7 @@ impl Shard {
             | DeviceAction::Skip { .. }
             | DeviceAction::AckFetched => Ok(()),
         };
-        match self.with_user((caller, request), uid, inspect) {
+        match self.with_user(incoming, uid, inspect) {
             Some(Ok(())) => self.propose_device_change(caller, change),
             Some(Err(reply)) => self.ctx.reply(caller, reply),
             None => {}

@@ -28,13 +28,15 @@ requests! {
     Conversations { uid } => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_conversations(caller, uid, None),
+        serve: |shard, Incoming { caller, .. }| shard.read_conversations(caller, uid, None),
     }
     NamedConversations { uid, channels } => {
         format: format::RELEASE_0_6,
         size: channels.iter().map(|channel| 12 + channel.id.len()).sum(),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_conversations(caller, uid, Some(channels.into())),
+        serve: |shard, Incoming { caller, .. }| {
+            shard.read_conversations(caller, uid, Some(channels.into()));
+        },
     }
     StoredConversation { uid, channel } => {
         format: format::RELEASE_0_6,
@@ -50,19 +52,20 @@ requests! {
     Summaries { uid, items } => {
         size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_summaries(caller, uid, items),
+        serve: |shard, Incoming { caller, .. }| shard.read_summaries(caller, uid, items),
     }
     CachedSummaries { uid, items } => {
         size: items.iter().map(|item| 64 + item.channel.id.len()).sum(),
         adds_data: false,
-        serve: |shard, (caller, _)| {
-            shard.cache.cached_summaries(&mut shard.ctx, caller, (&uid, &items), &SummaryUse::Backend);
+        serve: |shard, Incoming { caller, .. }| {
+            let usage = SummaryUse::Backend;
+            shard.cache.cached_summaries(&mut shard.ctx, caller, &uid, &items, &usage);
         },
     }
     ReadTo { uid, channel, seq } => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let action = ConversationAction::ReadTo { read_to: seq };
             shard.change_conversation(caller, uid, channel, action);
         },
@@ -70,7 +73,7 @@ requests! {
     DeleteConversation { uid, channel, seq } => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             shard.change_conversation(caller, uid, channel, ConversationAction::DeleteTo { seq });
         },
     }
@@ -97,7 +100,7 @@ requests! {
     OwnMessage { uid, channel, seq } => {
         size: uid.len() + channel.id.len(),
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let raft_group = shard.ctx.raft_group_of(&uid);
             if check_lease(&mut shard.ctx, caller, raft_group) {
                 shard.cache.change_user(&uid, |user| user.count_own_message(channel, seq));
@@ -138,7 +141,7 @@ impl Shard {
         };
         let raft_group = first.channel.raft_group(ctx.settings.raft_group_count);
         if check_lease(ctx, caller, raft_group) {
-            self.cache.read_summaries(ctx, caller, (raft_group, uid, items), SummaryUse::Backend);
+            self.cache.read_summaries(ctx, caller, raft_group, uid, items, SummaryUse::Backend);
         }
     }
 
@@ -155,26 +158,17 @@ impl Shard {
     }
 
     /// Returns the cached count, updated for the `new` message.
-    fn read_unread(
-        &mut self,
-        (caller, request): Incoming<'_>,
-        uid: &Name,
-        new: Option<&(ChannelId, u64)>,
-    ) {
+    fn read_unread(&mut self, incoming: Incoming<'_>, uid: &Name, new: Option<&(ChannelId, u64)>) {
         let stamp = self.unread_stamp(uid);
-        self.reply_from_user((caller, request), uid, |user| Reply::Unread(user.unread(stamp, new)));
+        self.reply_from_user(incoming, uid, |user| Reply::Unread(user.unread(stamp, new)));
     }
 
     /// Caches a count computed by the API, unless a master session has since started: an online
     /// user gets no offline events to keep the count current.
-    fn cache_unread(
-        &mut self,
-        (caller, request): Incoming<'_>,
-        uid: &Name,
-        ends: Vec<UnreadRange>,
-    ) {
+    fn cache_unread(&mut self, incoming: Incoming<'_>, uid: &Name, ends: Vec<UnreadRange>) {
+        let caller = incoming.caller;
         let stamp = self.unread_stamp(uid);
-        if self.with_user((caller, request), uid, |_| ()).is_none() {
+        if self.with_user(incoming, uid, |_| ()).is_none() {
             return;
         }
         let sessions = self.presence.sessions_of(&self.ctx, uid);
@@ -186,7 +180,11 @@ impl Shard {
 
     fn unread_stamp(&self, uid: &Name) -> UnreadStamp {
         let ctx = &self.ctx;
-        (ctx.now.mono_ms, ctx.routing.term_of(ctx.raft_group_of(uid)), ctx.seq_offset > 0)
+        UnreadStamp {
+            now_ms: ctx.now.mono_ms,
+            term: ctx.routing.term_of(ctx.raft_group_of(uid)),
+            has_gaps: ctx.seq_offset > 0,
+        }
     }
 }
 

@@ -24,7 +24,7 @@ requests! {
     Messages { channel, first, last, count_max, from_start } => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let selection = Selection::Range { first, last, count_max, from_start };
             shard.read_as(caller, ReadAs { reader: shard.ctx.empty_name(), channel, selection });
         },
@@ -32,7 +32,7 @@ requests! {
     Find { channel, selectors } => {
         size: selectors.iter().map(MessageSelector::size).sum(),
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let selection = Selection::Find(selectors);
             shard.read_as(caller, ReadAs { reader: shard.ctx.empty_name(), channel, selection });
         },
@@ -43,13 +43,13 @@ requests! {
             Selection::Find(selectors) => selectors.iter().map(MessageSelector::size).sum(),
         },
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_as(caller, *read),
+        serve: |shard, Incoming { caller, .. }| shard.read_as(caller, *read),
     }
     Scan(scan) => {
         format: scan_format(&scan.query),
         size: scan.size(),
         adds_data: false,
-        serve: |shard, (caller, _)| match scan.query == ScanQuery::PlainTokens {
+        serve: |shard, Incoming { caller, .. }| match scan.query == ScanQuery::PlainTokens {
             true => shard.scan_plain_tokens(caller, scan),
             false => shard.read_for(caller, scan.raft_group, Read::Scan(scan)),
         },
@@ -62,7 +62,7 @@ impl Shard {
         // Sends wait for the last seq of a command channel.
         if channel.command_base().is_some() || self.cache.loaded_channel(&channel).is_some() {
             self.reply_from_channel(incoming, &channel, |c| Reply::LastSeq(c.last_seq));
-        } else if check_lease(&mut self.ctx, incoming.0, raft_group) {
+        } else if check_lease(&mut self.ctx, incoming.caller, raft_group) {
             self.cache.queue_channel_load(&mut self.ctx, incoming, channel);
         }
     }
@@ -76,11 +76,11 @@ impl Shard {
         match selection {
             Selection::Range { first, last, count_max, from_start } => {
                 let window = SeqRange { first, last, count_max, from_start };
-                self.cache.read_messages(ctx, caller, (reader, channel, window));
+                self.cache.read_messages(ctx, caller, reader, channel, window);
             }
             Selection::Find(selectors) => {
                 let read = Read::Find { channel, selectors };
-                self.cache.read_uncached(ctx, caller, (raft_group, reader, read));
+                self.cache.read_uncached(ctx, caller, raft_group, reader, read);
             }
         }
     }
@@ -89,7 +89,7 @@ impl Shard {
     pub(super) fn read_visible(&mut self, caller: Caller, raft_group: RaftGroupId, read: Read) {
         let (reader, ctx) = (self.ctx.empty_name(), &mut self.ctx);
         if check_lease(ctx, caller, raft_group) {
-            self.cache.read_uncached(ctx, caller, (raft_group, reader, read));
+            self.cache.read_uncached(ctx, caller, raft_group, reader, read);
         }
     }
 }

@@ -19,6 +19,6 @@ fn apply_once(state: &mut ApplyContext<'_>, digest: u128, count: u32) {
     if replica.dedupe.find(digest).is_some() {
         output.duplicates = count;
     } else {
-        replica.dedupe.insert(digest, (0, 0));
+        replica.dedupe.insert(digest, 0, 0);
     }
 }

@@ -7,7 +7,7 @@ use super::{
     permit::revoke_permits,
     seq_gap::import_gap,
     stream::{anchor_stream, mark_changed, need_stream},
-    table::{commands, requests},
+    table::{Incoming, commands, requests},
 };
 use crate::{
     entry::{Command, ConversationAction, DeviceAction},
@@ -30,7 +30,7 @@ requests! {
     Import(import) => {
         size: import.size(),
         adds_data: true,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let (id, mut import) = (import.id().clone(), import);
             if let Import::Device { token, .. } = &mut *import {
                 *token = shard.token_to_store(&id, std::mem::take(token));
@@ -41,7 +41,7 @@ requests! {
     ImportUpdate(update) => {
         size: update.size(),
         adds_data: matches!(**update, ImportUpdate::Substream { .. }),
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let id = update.id().clone();
             shard.propose_for(caller, &id, vec![Command::ImportUpdate(update)]);
         },

@@ -16,7 +16,7 @@ use super::{
     outbox::push_to_outbox,
     seq_gap::skip_lost_seqs,
     stream::{anchor_stream, has_foreign_stream},
-    table::{commands, requests},
+    table::{Incoming, commands, requests},
     uids_size,
 };
 use crate::{
@@ -52,23 +52,29 @@ requests! {
     Send(send) => {
         size: send.payload.len() + send.recipients.as_deref().map_or(0, uids_size),
         adds_data: send.flags & flag::NO_PERSIST == 0,
-        serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
+        serve: |shard, Incoming { caller, .. }| {
+            shard.ctx.reply(caller, Reply::Failed(Failure::Busy));
+        },
     }
     Moderate(message) => {
         format: format::NODE_LOCAL,
         size: message.payload.len(),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
+        serve: |shard, Incoming { caller, .. }| {
+            shard.ctx.reply(caller, Reply::Failed(Failure::Busy));
+        },
     }
     PushCommand { uid, payload } => {
         size: uid.len() + payload.len(),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.push_command(caller, uid, payload),
+        serve: |shard, Incoming { caller, .. }| shard.push_command(caller, uid, payload),
     }
     TrySend { .. } => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
+        serve: |shard, Incoming { caller, .. }| {
+            shard.ctx.reply(caller, Reply::Failed(Failure::Busy));
+        },
     }
 }
 
@@ -124,7 +130,9 @@ impl EarlySends {
     pub(super) fn push(
         &mut self,
         ctx: &mut Context,
-        (token, to, request): (RequestToken, Target, Request),
+        token: RequestToken,
+        to: Target,
+        request: Request,
     ) {
         let size = self.size + request.size();
         if size > EARLY_SIZE_MAX {
@@ -167,8 +175,12 @@ impl Shard {
             payload,
             ..dry_run_message(id, channel, SYSTEM_UID.into())
         });
-        let subject = (message, Some(Part::plan(vec![uid], ctx.settings.raft_group_count)));
-        self.delivery.deliver(ctx, &mut self.cache, subject, (Except::None, Completion::None));
+        let pending = PendingDelivery {
+            message,
+            recipients: Some(Part::plan(vec![uid], ctx.settings.raft_group_count)),
+            except: Except::None,
+        };
+        self.delivery.deliver(ctx, &mut self.cache, pending, Completion::None);
         ctx.reply(caller, Reply::Done);
     }
 }
@@ -242,7 +254,7 @@ fn apply_message(
         return Outcome::Sent { message_id, seq };
     }
     if replica.seq_offset > 0
-        && !skip_lost_seqs(ctx, cache, (&new.channel, replica.seq_offset), &mut output.rows)
+        && !skip_lost_seqs(ctx, cache, &new.channel, replica.seq_offset, &mut output.rows)
     {
         return Outcome::Done;
     }
@@ -283,7 +295,7 @@ fn apply_message(
         replica.dedupe.expect_plain();
     }
     for digest in std::iter::once(digest).chain(original) {
-        replica.dedupe.insert(digest, (message.id, seq));
+        replica.dedupe.insert(digest, message.id, seq);
     }
     ctx.metrics.stored += 1;
     push_rows(&message, &mut output.rows);
@@ -309,7 +321,7 @@ fn apply_message(
         }
         output.deliveries.push(PendingDelivery { message, recipients, except: sender.into() });
     } else if ctx.routing.has_peers() || replica.redelivery.is_tracked() {
-        replica.redelivery.push((index, ctx.now.clock_ms()), message, recipients);
+        replica.redelivery.push(index, ctx.now.clock_ms(), message, recipients);
     }
     outcome
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     check_lease,
-    table::{commands, requests},
+    table::{Incoming, commands, requests},
     uids_size,
 };
 use crate::{
@@ -28,24 +28,24 @@ requests! {
     ReadClusterKeys { prefix } => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_cluster_keys(caller, &prefix),
+        serve: |shard, Incoming { caller, .. }| shard.read_cluster_keys(caller, &prefix),
     }
     WriteClusterKeys { entries } => {
         size: entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum(),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.write_cluster_keys(caller, entries),
+        serve: |shard, Incoming { caller, .. }| shard.write_cluster_keys(caller, entries),
     }
     SwapClusterKeys(swap) => {
         // Every demo login writes a key. An older node would treat its token as a real user's.
         format: if swap.prefix == demo::KEY_PREFIX { format::RELEASE_0_6 } else { format::RELEASED },
         size: swap.size(),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.swap_cluster_keys(caller, swap),
+        serve: |shard, Incoming { caller, .. }| shard.swap_cluster_keys(caller, swap),
     }
     AppendClusterKey { list, value, count_max } => {
         size: value.len(),
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let command = Command::AppendClusterKey { list, value, count_max };
             shard.replicas.propose_for(&mut shard.ctx, caller, METADATA_GROUP, vec![command]);
         },
@@ -53,14 +53,14 @@ requests! {
     ChangeSystemAccounts { add, uids } => {
         size: uids_size(uids),
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             propose_system_accounts(&mut shard.ctx, &mut shard.replicas, caller, add, uids);
         },
     }
     CacheSystemAccounts { add, uids } => {
         size: uids_size(uids),
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let reply = shard.system_accounts.set_overrides(add, uids);
             shard.system_accounts.update_exemptions(&mut shard.ctx);
             shard.ctx.reply(caller, reply);
@@ -70,7 +70,9 @@ requests! {
         format: format::NODE_LOCAL,
         size: uid.len(),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.ctx.reply(caller, Reply::Failed(Failure::Busy)),
+        serve: |shard, Incoming { caller, .. }| {
+            shard.ctx.reply(caller, Reply::Failed(Failure::Busy));
+        },
     }
 }
 
@@ -189,7 +191,7 @@ fn apply_swap(state: &mut ApplyContext<'_>, request: u128, swap: KeySwap) -> Out
         return outcome(succeeded != 0);
     }
     let succeeds = conditions_hold(state.replica, &swap);
-    state.replica.dedupe.insert(request, (0, succeeds.into()));
+    state.replica.dedupe.insert(request, 0, succeeds.into());
     if succeeds {
         for KeyChange { key, value, .. } in swap.changes {
             write_cluster_key(state, key, value.into());

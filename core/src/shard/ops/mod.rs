@@ -79,7 +79,7 @@ impl Shard {
             return ctx.reply_local(token, Reply::Failed(Failure::DiskFull));
         }
         if matches!(request, Request::Send(_) | Request::TrySend { .. }) && !ctx.ids.is_ready() {
-            return self.early_sends.push(ctx, (token, to, request));
+            return self.early_sends.push(ctx, token, to, request);
         }
         if let Request::Send(send) = request {
             return send_for(ctx, token, *send);
@@ -128,60 +128,62 @@ impl Shard {
         request: Arc<ShardRequest>,
     ) {
         let caller = Caller { from, id };
+        let incoming = Incoming { caller, request: &request };
         let ctx = &mut self.ctx;
         match &*request {
             ShardRequest::Login(login) => {
-                self.log_in((caller, &request, login), None);
+                self.log_in(incoming, login, None);
             }
             ShardRequest::JwtLogin(verified) => {
-                self.log_in((caller, &request, &verified.login), Some(verified));
+                self.log_in(incoming, &verified.login, Some(verified));
             }
             ShardRequest::Lookup(RemoteLookup::Commands { sender, trusted, base }) => {
-                let (cache, command) = (&mut self.cache, (sender, *trusted, base));
-                self.send_gate.cursors.on_remote_lookup(ctx, cache, (caller, &request), command);
+                let cache = &mut self.cache;
+                self.send_gate
+                    .cursors
+                    .on_remote_lookup(ctx, cache, incoming, sender, *trusted, base);
             }
             ShardRequest::Lookup(lookup) => {
-                let parts = (&mut self.cache, &mut self.replicas);
-                on_remote_lookup(ctx, parts, (caller, &request), lookup);
+                on_remote_lookup(ctx, &mut self.cache, &mut self.replicas, incoming, lookup);
             }
             ShardRequest::Offline { uids } => {
                 webhook::on_offline_request(ctx, &self.presence, caller, uids);
             }
             ShardRequest::Online { channel, part } => {
-                let response = self.delivery.find_online(ctx, &self.presence, (channel, part));
+                let response = self.delivery.find_online(ctx, &self.presence, channel, part);
                 ctx.respond(caller, response);
             }
             ShardRequest::Recipients { channel } => {
-                webhook::on_recipients_request(ctx, &mut self.cache, (caller, &request), channel);
+                webhook::on_recipients_request(ctx, &mut self.cache, incoming, channel);
             }
             ShardRequest::Timed(timed) if timed.deadline_ms <= ctx.now.mono_ms => {
                 let (node, mono_ms) = (ctx.settings.node, ctx.now.mono_ms);
                 ctx.respond(caller, ShardResponse::Expired { node, mono_ms });
             }
-            ShardRequest::Timed(timed) => self.serve((caller, &request), timed.request.clone()),
-            ShardRequest::Api(api_request) => self.serve((caller, &request), api_request.clone()),
+            ShardRequest::Timed(timed) => self.serve(incoming, timed.request.clone()),
+            ShardRequest::Api(api_request) => self.serve(incoming, api_request.clone()),
         }
     }
 
     /// Handles the login of a session on any shard.
-    fn log_in(&mut self, incoming: (Caller, &Arc<ShardRequest>, &Login), jwt: Option<&JwtLogin>) {
-        if self.reject_erased_login(incoming.0, &incoming.2.uid, jwt) {
+    fn log_in(&mut self, incoming: Incoming<'_>, login: &Login, jwt: Option<&JwtLogin>) {
+        if self.reject_erased_login(incoming.caller, &login.uid, jwt) {
             return;
         }
         let ctx = &mut self.ctx;
         // The client's node may not know of the pause yet.
-        if ctx.are_logins_paused && incoming.2.uid != ctx.settings.manager_uid {
-            return ctx.respond(incoming.0, ShardResponse::NotLeader);
+        if ctx.are_logins_paused && login.uid != ctx.settings.manager_uid {
+            return ctx.respond(incoming.caller, ShardResponse::NotLeader);
         }
         self.delivery.deliver_small(ctx, &self.presence, &mut self.sessions);
-        self.presence.on_login(ctx, &mut self.cache, incoming, jwt);
+        self.presence.on_login(ctx, &mut self.cache, incoming, login, jwt);
     }
 
     /// Executes an API request that was routed to this shard.
     fn serve(&mut self, incoming: Incoming<'_>, request: Request) {
         // This shard will learn the time shortly, and the requester retries.
         if self.ctx.defers_for_clock(&request) {
-            return self.ctx.reply(incoming.0, Reply::Failed(Failure::NoLeader));
+            return self.ctx.reply(incoming.caller, Reply::Failed(Failure::NoLeader));
         }
         request.serve(self, incoming);
     }
@@ -212,10 +214,11 @@ impl Shard {
 
     fn reply_from_channel(
         &mut self,
-        (caller, request): Incoming<'_>,
+        incoming: Incoming<'_>,
         channel: &ChannelId,
         reply: impl FnOnce(&Channel) -> Reply,
     ) {
+        let Incoming { caller, request } = incoming;
         let ctx = &mut self.ctx;
         if check_lease(ctx, caller, channel.raft_group(ctx.settings.raft_group_count))
             && let Some(channel) = self.cache.channel(ctx, channel, || caller.replay(request))
@@ -227,11 +230,12 @@ impl Shard {
 
     fn reply_from_user(
         &mut self,
-        (caller, request): Incoming<'_>,
+        incoming: Incoming<'_>,
         uid: &Name,
         reply: impl FnOnce(&mut User) -> Reply,
     ) {
-        if let Some(reply) = self.with_user((caller, request), uid, reply) {
+        let caller = incoming.caller;
+        if let Some(reply) = self.with_user(incoming, uid, reply) {
             self.ctx.reply(caller, reply);
         }
     }
@@ -240,10 +244,11 @@ impl Shard {
     /// the user is loaded.
     fn with_user<T>(
         &mut self,
-        (caller, request): Incoming<'_>,
+        incoming: Incoming<'_>,
         uid: &Name,
         inspect: impl FnOnce(&mut User) -> T,
     ) -> Option<T> {
+        let Incoming { caller, request } = incoming;
         let ctx = &mut self.ctx;
         if !check_lease(ctx, caller, ctx.raft_group_of(uid)) {
             return None;

@@ -26,13 +26,13 @@ requests! {
         format: format::RELEASE_0_6,
         size: uids_size(uids),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_last_seen(caller, reader, &uids),
+        serve: |shard, Incoming { caller, .. }| shard.read_last_seen(caller, reader, &uids),
     }
     Intervals { uid } => {
         format: format::RELEASE_0_6,
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let raft_group = shard.ctx.raft_group_of(&uid);
             shard.read_connections(caller, raft_group, &[uid], |users| Query::Intervals(Box::new(users)));
         },
@@ -83,7 +83,8 @@ impl Shard {
         self.read_for(caller, raft_group, read);
     }
 
-    fn report_typing(&mut self, (caller, request): Incoming<'_>, id: &ChannelId, uid: &Name) {
+    fn report_typing(&mut self, incoming: Incoming<'_>, id: &ChannelId, uid: &Name) {
+        let Incoming { caller, request } = incoming;
         let ctx = &mut self.ctx;
         if !check_lease(ctx, caller, ctx.raft_group_of(&id.id)) {
             return;

@@ -27,9 +27,9 @@ requests! {
             RoomRequest::Change(command) => shard.change_room(incoming, command),
             RoomRequest::Read(room) => shard.read_room(incoming, room),
             RoomRequest::List(raft_group) => {
-                if check_lease(&mut shard.ctx, incoming.0, raft_group) {
+                if check_lease(&mut shard.ctx, incoming.caller, raft_group) {
                     let list = shard.rooms.audiences.list(&shard.ctx, raft_group);
-                    shard.ctx.reply(incoming.0, reply(RoomReply::List(list)));
+                    shard.ctx.reply(incoming.caller, reply(RoomReply::List(list)));
                 }
             }
         },
@@ -62,7 +62,8 @@ fn barred_by<'a>(command: &'a Command, room: &ChannelId) -> &'a [Name] {
 impl Shard {
     /// A kick is checked before it is proposed, because a retransmitted command always succeeds.
     /// The kicks in flight therefore count against the limit.
-    fn change_room(&mut self, (caller, request): Incoming<'_>, command: RoomCommand) {
+    fn change_room(&mut self, incoming: Incoming<'_>, command: RoomCommand) {
+        let Incoming { caller, request } = incoming;
         let (ctx, id) = (&mut self.ctx, command.channel.id.clone());
         if let RoomChange::Kick { uids, .. } = &command.change
             && uids.iter().any(|uid| uid.len() > ctx.settings.uid_size_max)
@@ -132,7 +133,7 @@ fn apply(state: &mut ApplyContext<'_>, RoomCommand { channel: id, change }: Room
         }
         RoomChange::Kick { uids, seconds } => {
             if let Some(room) = &mut channel.room {
-                room.kick(&id, (&uids, seconds), time_ms, &mut output.rows);
+                room.kick(&id, &uids, seconds, time_ms, &mut output.rows);
                 let kick = Eviction::Kick { kick_count: room.kick_count, uids };
                 output.session_updates.evictions.push((id.clone(), kick));
             }

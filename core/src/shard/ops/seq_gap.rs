@@ -28,7 +28,8 @@ commands! {
 pub(super) fn skip_lost_seqs(
     ctx: &mut Context,
     cache: &mut StateCache,
-    (id, offset): (&ChannelId, u64),
+    id: &ChannelId,
+    offset: u64,
     rows: &mut Vec<Row>,
 ) -> bool {
     let Some(channel) = cache.loaded_channel(id) else { return false };

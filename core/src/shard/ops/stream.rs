@@ -59,7 +59,7 @@ requests! {
     ClaimStream(claim) => {
         size: 0,
         adds_data: true,
-        serve: |shard, (caller, _)| shard.claim_stream(caller, claim),
+        serve: |shard, Incoming { caller, .. }| shard.claim_stream(caller, claim),
     }
     ReadClaim { client_msg_no } => {
         size: 0,
@@ -69,7 +69,7 @@ requests! {
     Streams { streams } => {
         size: streams.iter().map(|key| 32 + key.channel.id.len() + key.client_msg_no.len()).sum(),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_streams(caller, streams),
+        serve: |shard, Incoming { caller, .. }| shard.read_streams(caller, streams),
     }
 }
 
@@ -125,12 +125,8 @@ commands! {
 
 impl Shard {
     /// Appends an event if its channel accepts it. A closed channel's open streams can still end.
-    fn admit_event(
-        &mut self,
-        (caller, request): Incoming<'_>,
-        event: StreamEvent,
-        surrogates: Surrogates,
-    ) {
+    fn admit_event(&mut self, incoming: Incoming<'_>, event: StreamEvent, surrogates: Surrogates) {
+        let Incoming { caller, request } = incoming;
         let (ctx, id) = (&mut self.ctx, &event.stream.channel);
         let raft_group = id.raft_group(ctx.settings.raft_group_count);
         if !ctx.leads(raft_group) {
@@ -198,7 +194,8 @@ impl Shard {
     }
 
     /// Reads which channel has claimed a client message number.
-    fn read_claim(&mut self, (caller, request): Incoming<'_>, client_msg_no: Name) {
+    fn read_claim(&mut self, incoming: Incoming<'_>, client_msg_no: Name) {
+        let Incoming { caller, request } = incoming;
         let (ctx, key) = (&mut self.ctx, StreamKey::claim(client_msg_no));
         if check_lease(ctx, caller, key.raft_group(ctx.settings.raft_group_count))
             && let Some(stream) = self.cache.stream(ctx, &key, || caller.replay(request))
@@ -262,7 +259,7 @@ fn apply_delta(state: &mut ApplyContext<'_>, delta: &StreamDelta) -> Outcome {
         return Outcome::Done;
     };
     let (joined, time_ms) = (stream.join(delta), state.position.time_ms);
-    apply_event(state, &joined.event, |stream| stream.append_delta((delta, &joined), time_ms))
+    apply_event(state, &joined.event, |stream| stream.append_delta(delta, &joined, time_ms))
 }
 
 /// Appends an event to its stream and queues its delivery.
@@ -303,7 +300,7 @@ fn apply_event(
             ctx.publish_to_viewers(&message, None);
             output.deliveries.push(PendingDelivery { message, recipients, except: Except::None });
         } else {
-            replica.redelivery.push((index, ctx.now.clock_ms()), message, None);
+            replica.redelivery.push(index, ctx.now.clock_ms(), message, None);
         }
     }
     replied(Reply::Event(Box::new(applied.position)))

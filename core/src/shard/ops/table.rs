@@ -4,22 +4,17 @@
 //! matches. A variant that is missing from the table, or lacks a definition in a resource's file,
 //! does not compile. Dispatch is static.
 
-use std::sync::Arc;
+pub(super) use crate::shard::routing::Incoming;
 
 use crate::{
     entry::Command,
-    peer::envelope::ShardRequest,
     release::format,
     request::Request,
     shard::{
         Shard,
         replica::{ApplyContext, Outcome, RowKey},
-        routing::Caller,
     },
 };
-
-/// A request's caller, and the request itself for replay after a storage read.
-pub(super) type Incoming<'a> = (Caller, &'a Arc<ShardRequest>);
 
 /// The definition of one [`Command`] variant. Implement it with [`commands`].
 pub(super) trait Operation {

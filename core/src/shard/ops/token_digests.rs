@@ -2,7 +2,7 @@
 //! (docs/develop/authentication.md#stored-tokens).
 
 use super::{
-    table::{commands, requests},
+    table::{Incoming, commands, requests},
     uids_size,
 };
 use crate::{
@@ -31,7 +31,7 @@ requests! {
         format: format::RELEASE_0_6,
         size: uids_size(uids),
         adds_data: true,
-        serve: |shard, (caller, _)| shard.propose_digests(caller, raft_group, uids),
+        serve: |shard, Incoming { caller, .. }| shard.propose_digests(caller, raft_group, uids),
     }
 }
 

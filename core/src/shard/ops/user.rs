@@ -38,7 +38,7 @@ requests! {
     Online { uids } => {
         size: uids_size(uids),
         adds_data: false,
-        serve: |shard, (caller, _)| shard.read_online_status(caller, uids),
+        serve: |shard, Incoming { caller, .. }| shard.read_online_status(caller, uids),
     }
 }
 
@@ -99,12 +99,13 @@ impl Shard {
 
     fn set_token(
         &mut self,
-        (caller, request): Incoming<'_>,
+        incoming: Incoming<'_>,
         uid: Name,
         device_flag: u8,
         device_level: u8,
         token: String,
     ) {
+        let Incoming { caller, request } = incoming;
         if !self.check_presence_complete(caller, &uid) {
             return;
         }
@@ -132,7 +133,8 @@ impl Shard {
         self.propose_for(caller, &id, vec![command]);
     }
 
-    fn quit_devices(&mut self, (caller, request): Incoming<'_>, uid: Name, mut flags: Vec<u8>) {
+    fn quit_devices(&mut self, incoming: Incoming<'_>, uid: Name, mut flags: Vec<u8>) {
+        let caller = incoming.caller;
         if !self.check_presence_complete(caller, &uid) {
             return;
         }
@@ -146,7 +148,7 @@ impl Shard {
             // Such a visitor needs no token, and a revocation would lock them out.
             is_visitor && !user.has_devices()
         };
-        if let Some(is_anonymous) = self.with_user((caller, request), &uid, drop_unknown) {
+        if let Some(is_anonymous) = self.with_user(incoming, &uid, drop_unknown) {
             let command = |device_flag| Command::SetToken {
                 uid: uid.clone(),
                 device_flag,

@@ -1,13 +1,13 @@
 //! The replicated queue of webhook events. `shard/webhook` proposes these commands.
 
-use super::table::{commands, requests};
+use super::table::{Incoming, commands, requests};
 use crate::model::{row::Read, webhook_event::WebhookRecord};
 
 requests! {
     PendingWebhooks { channel, first } => {
         size: 0,
         adds_data: false,
-        serve: |shard, (caller, _)| {
+        serve: |shard, Incoming { caller, .. }| {
             let raft_group = channel.raft_group(shard.ctx.settings.raft_group_count);
             let count_max = PENDING_EVENTS_MAX;
             let read = Read::Webhooks { first, count_max, with_messages: false };

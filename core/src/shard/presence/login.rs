@@ -1,17 +1,15 @@
 //! Login authentication and session limits (docs/reference/client-protocol.md#login).
 
-use std::sync::Arc;
-
 use super::{DRIFT_MS, Presence, UserSession};
 use crate::{
     model::{channel_info::kind, connection::End, demo, id::ChannelId, row::Device},
-    peer::envelope::{JwtLogin, Login, ShardRequest, ShardResponse},
+    peer::envelope::{JwtLogin, Login, ShardResponse},
     protocol::reason_code::Code,
     settings::VISITOR_SUFFIX,
     shard::{
         cache::{StateCache, user::User},
         context::{Context, Rejected},
-        routing::Caller,
+        routing::Incoming,
         task::Task,
     },
     util::{rejection_log::cause, secret},
@@ -83,9 +81,11 @@ fn authenticate_superuser(ctx: &mut Context, login: &Login) -> bool {
 fn authenticate(
     ctx: &mut Context,
     cache: &mut StateCache,
-    (caller, request, login): (Caller, &Arc<ShardRequest>, &Login),
+    incoming: Incoming<'_>,
+    login: &Login,
     jwt: Option<&JwtLogin>,
 ) -> Option<Result<u8, String>> {
+    let Incoming { caller, request } = incoming;
     if login.uid == ctx.settings.manager_uid {
         let is_authenticated = authenticate_superuser(ctx, login);
         let reason = "superuser token does not match managerToken; set managerToken, and send it as the token";
@@ -118,9 +118,11 @@ impl Presence {
         &mut self,
         ctx: &mut Context,
         cache: &mut StateCache,
-        (caller, request, login): (Caller, &Arc<ShardRequest>, &Login),
+        incoming: Incoming<'_>,
+        login: &Login,
         jwt: Option<&JwtLogin>,
     ) {
+        let Incoming { caller, request } = incoming;
         let raft_group = ctx.raft_group_of(&login.uid);
         if !ctx.has_lease(raft_group) {
             return ctx.respond(caller, ShardResponse::NotLeader);
@@ -129,7 +131,7 @@ impl Presence {
             ctx.log_rejection(Rejected::Connect, &login.uid, reason);
             ctx.respond(caller, ShardResponse::Code(code));
         };
-        let level = match authenticate(ctx, cache, (caller, request, login), jwt) {
+        let level = match authenticate(ctx, cache, incoming, login, jwt) {
             None => return,
             Some(Ok(level)) => level,
             Some(Err(reason)) => return reject(ctx, &reason, Code::AuthFail),

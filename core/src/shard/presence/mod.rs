@@ -72,6 +72,28 @@ pub(crate) struct UserSession {
     uncertainty_ms: u16,
 }
 
+/// One chunk of the sessions that a shard announces to a Raft group's new leader.
+#[derive(Debug)]
+pub(crate) struct Announcement {
+    pub(crate) from: ShardAddr,
+    pub(crate) raft_group: RaftGroupId,
+    /// The term of the leader that it is meant for.
+    pub(crate) term: u64,
+    /// Whether this is the shard's first chunk.
+    pub(crate) first: bool,
+    /// Whether this is the shard's last chunk.
+    pub(crate) last: bool,
+    pub(crate) sessions: Vec<AnnouncedSession>,
+}
+
+/// The session that a status event is about, and its new state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SessionChange {
+    pub(crate) device_flag: u8,
+    pub(crate) conn: u64,
+    pub(crate) is_online: bool,
+}
+
 /// The start or end of a session, as reported by webhook (docs/develop/webhooks.md#useronlinestatus).
 #[derive(Clone, Debug)]
 pub(crate) struct StatusChange {
@@ -112,9 +134,9 @@ impl PresenceTable {
         &self,
         raft_group: RaftGroupId,
         uid: &Name,
-        change: (u8, u64, bool),
+        change: SessionChange,
     ) -> StatusChange {
-        let (device_flag, conn, is_online) = change;
+        let SessionChange { device_flag, conn, is_online } = change;
         let sessions = self.sessions_of(uid);
         let of_device = || sessions.iter().filter(|other| other.device_flag == device_flag);
         let (count, online) = (of_device().count(), u8::from(is_online));
@@ -165,7 +187,7 @@ impl Presence {
         ctx: &mut Context,
         raft_group: RaftGroupId,
         uid: &Name,
-        change: (u8, u64, bool),
+        change: SessionChange,
     ) {
         if ctx.settings.status_webhook_on
             && !demo::is_name(uid)
@@ -187,9 +209,14 @@ impl Presence {
         &self,
         raft_group: RaftGroupId,
         uid: &Name,
-        (device_flag, conn): (u8, u64),
+        device_flag: u8,
+        conn: u64,
     ) -> Option<StatusChange> {
-        Some(self.0.get(&raft_group)?.status(raft_group, uid, (device_flag, conn, false)))
+        Some(self.0.get(&raft_group)?.status(
+            raft_group,
+            uid,
+            SessionChange { device_flag, conn, is_online: false },
+        ))
     }
 
     /// Removes a session that has closed.
@@ -206,7 +233,8 @@ impl Presence {
     pub(crate) fn kick_device(
         &mut self,
         ctx: &mut Context,
-        (uid, device_flag): (&Name, u8),
+        uid: &Name,
+        device_flag: u8,
         is_replaced: bool,
     ) {
         let text = if is_replaced { LOGGED_IN_ELSEWHERE } else { "" };
@@ -362,12 +390,8 @@ impl Presence {
     }
 
     /// Handles one chunk of a shard's session announcement.
-    pub(crate) fn on_announce(
-        &mut self,
-        ctx: &mut Context,
-        (from, raft_group, term): (ShardAddr, RaftGroupId, u64),
-        (first, last, sessions): (bool, bool, Vec<AnnouncedSession>),
-    ) {
+    pub(crate) fn on_announce(&mut self, ctx: &mut Context, chunk: Announcement) {
+        let Announcement { from, raft_group, term, first, last, sessions } = chunk;
         let users = self.0.get_or_insert_with(raft_group, PresenceTable::default);
         if first {
             users.changes.invalidate();
@@ -499,9 +523,8 @@ impl UserSession {
         self.level == Device::MASTER
     }
 
-    /// The device flag, connection ID and online state for a status event.
-    fn change(&self, is_online: bool) -> (u8, u64, bool) {
-        (self.device_flag, self.session.conn.0, is_online)
+    fn change(&self, is_online: bool) -> SessionChange {
+        SessionChange { device_flag: self.device_flag, conn: self.session.conn.0, is_online }
     }
 
     /// Whether this session replaces an older one, and the DISCONNECT reason if one is sent

@@ -14,7 +14,7 @@ use crate::{
     settings::Settings,
     shard::{
         cache::StateCache,
-        routing::Caller,
+        routing::{Caller, Incoming},
         testing::{context, load_channel},
     },
 };
@@ -50,7 +50,7 @@ fn log_in(
     };
     let caller = Caller { from: ctx.me(), id: u64::from(index) };
     let request = Arc::new(ShardRequest::Login(login.clone()));
-    presence.on_login(ctx, cache, (caller, &request, &login), None);
+    presence.on_login(ctx, cache, Incoming { caller, request: &request }, &login, None);
     for task in ctx.tasks.drain(..) {
         if let Task::Respond { response: ShardResponse::LoginAccepted { level, .. }, .. } = task {
             return Ok(level);
@@ -104,6 +104,14 @@ fn banned_user_is_rejected() {
     assert_eq!(presence.user_count(), 0);
 }
 
+fn single_chunk(
+    from: ShardAddr,
+    raft_group: RaftGroupId,
+    sessions: Vec<AnnouncedSession>,
+) -> Announcement {
+    Announcement { from, raft_group, term: 1, first: true, last: true, sessions }
+}
+
 /// An announced master session of "u".
 fn master(index: u32, age_ms: i64) -> AnnouncedSession {
     AnnouncedSession {
@@ -121,12 +129,8 @@ fn newer_master_session_wins_in_any_order() {
     for ages in [(5_000, 10), (10, 5_000)] {
         let (mut ctx, mut presence) = (context(Settings::default()), Presence::default());
         let (me, raft_group) = (ctx.me(), ctx.raft_group_of("u"));
-        presence.on_announce(&mut ctx, (me, raft_group, 1), (true, true, vec![master(1, ages.0)]));
-        presence.on_announce(
-            &mut ctx,
-            (OTHER, raft_group, 1),
-            (true, true, vec![master(2, ages.1)]),
-        );
+        presence.on_announce(&mut ctx, single_chunk(me, raft_group, vec![master(1, ages.0)]));
+        presence.on_announce(&mut ctx, single_chunk(OTHER, raft_group, vec![master(2, ages.1)]));
         let (newer, older) = if ages.0 < ages.1 { (1, 2) } else { (2, 1) };
         let remaining = presence.known_sessions_of(&ctx, "u", None);
         assert_eq!(remaining.iter().map(|session| session.conn).collect::<Vec<_>>(), [conn(newer)]);
@@ -143,19 +147,15 @@ fn new_leader_waits_for_announcements_or_timeout() {
     for is_silent in [false, true] {
         let (mut ctx, mut presence) = (context(Settings::default()), Presence::default());
         let (me, raft_group) = (ctx.me(), ctx.raft_group_of("u"));
-        ctx.routing.set_up(OTHER.node, (1, 1), 0);
+        ctx.routing.set_up(OTHER.node, 1, 1, 0);
         presence.begin(&mut ctx, raft_group);
-        presence.on_announce(&mut ctx, (me, raft_group, 1), (true, true, Vec::new()));
+        presence.on_announce(&mut ctx, single_chunk(me, raft_group, Vec::new()));
         assert!(presence.sessions_of(&ctx, "u").is_none(), "the other node has not announced yet");
         if is_silent {
             ctx.now.mono_ms += ANNOUNCE_TIMEOUT_MS;
             presence.open_due(&mut ctx);
         } else {
-            presence.on_announce(
-                &mut ctx,
-                (OTHER, raft_group, 1),
-                (true, true, vec![master(1, 0)]),
-            );
+            presence.on_announce(&mut ctx, single_chunk(OTHER, raft_group, vec![master(1, 0)]));
         }
         let count = presence.sessions_of(&ctx, "u").map(<[UserSession]>::len);
         assert_eq!(count, Some(usize::from(!is_silent)));
@@ -170,7 +170,10 @@ fn pushes_wait_for_last_announcement_chunk() {
     let (me, raft_group) = (ctx.me(), ctx.raft_group_of("u"));
     presence.begin(&mut ctx, raft_group);
     let mut announce = |first, last, sessions| {
-        presence.on_announce(&mut ctx, (me, raft_group, 1), (first, last, sessions));
+        presence.on_announce(
+            &mut ctx,
+            Announcement { from: me, raft_group, term: 1, first, last, sessions },
+        );
         presence.open_due(&mut ctx);
         presence.sessions_of(&ctx, "u").map(<[UserSession]>::len)
     };

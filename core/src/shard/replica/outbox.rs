@@ -186,7 +186,8 @@ impl Replicas {
     pub(crate) fn on_row_for_outbox(
         &mut self,
         ctx: &mut Context,
-        (source, target): (RaftGroupId, RaftGroupId),
+        source: RaftGroupId,
+        target: RaftGroupId,
         index: u64,
     ) {
         let state = self.by_id.get_mut(&target);

@@ -243,7 +243,7 @@ impl Replicas {
             true => self.dedupe_memory.window_ms(&ctx.settings, raft_group),
             false => u64::MAX,
         };
-        let window = state.dedupe.plan_eviction(age_ms, batch.commands.len(), (unix_ms, mono_ms));
+        let window = state.dedupe.plan_eviction(age_ms, batch.commands.len(), unix_ms, mono_ms);
         let head =
             EntryHeader { proposer: self.proposer, proposal: number, time_ms: unix_ms, window };
         match encode_entry(head, &batch.commands) {

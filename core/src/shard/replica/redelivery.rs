@@ -206,7 +206,8 @@ impl RedeliveryBuffer {
     /// Retains a message applied as a follower.
     pub(crate) fn push(
         &mut self,
-        (index, applied_ms): (u64, i64),
+        index: u64,
+        applied_ms: i64,
         message: SharedMessage,
         recipients: Option<DeliveryPlan>,
     ) {

@@ -1,5 +1,5 @@
-//! Batches stream deltas briefly. A response streamed token by token produces dozens per second,
-//! and each would otherwise cost a log commit.
+//! A response that is streamed token by token produces dozens of deltas per second, and each would
+//! cost a log commit. So deltas wait briefly, and are proposed in batches.
 
 use super::Replicas;
 use crate::{

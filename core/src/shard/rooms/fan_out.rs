@@ -309,7 +309,9 @@ impl FanOut {
     pub(super) fn push(
         &mut self,
         out: &mut Output<'_>,
-        (message, sender, is_skippable): (SharedMessage, Option<ConnId>, bool),
+        message: SharedMessage,
+        sender: Option<ConnId>,
+        is_skippable: bool,
         completion: Completion,
     ) {
         if self.viewers.is_empty() || self.is_closing() {
@@ -361,7 +363,8 @@ impl FanOut {
     pub(super) fn write(
         &mut self,
         out: &mut Output<'_>,
-        (channel, allowance): (&ChannelId, usize),
+        channel: &ChannelId,
+        allowance: usize,
         on_removed: impl FnMut(ConnId),
     ) -> usize {
         let mut cost = self.write_replay(out, allowance / (1 + usize::from(self.sweep.is_some())));

@@ -115,8 +115,10 @@ impl Feed {
 
     pub(super) fn on_event(
         &mut self,
-        (out, connections): (&mut Output<'_>, &mut Connections),
-        (position, event): (EventPosition, &RoomEvent),
+        out: &mut Output<'_>,
+        connections: &mut Connections,
+        position: EventPosition,
+        event: &RoomEvent,
         completion: Completion,
     ) {
         if position <= self.position {
@@ -129,7 +131,7 @@ impl Feed {
                 (self.is_room, self.backlog) = (true, None);
             }
             RoomEvent::Joined { number, verdicts, backlog } => {
-                self.on_joined((out, connections), *number, (verdicts.as_deref(), *backlog));
+                self.on_joined(out, connections, *number, verdicts.as_deref(), *backlog);
             }
             RoomEvent::Backlog(messages) => {
                 let memory = &out.ctx.memory;
@@ -150,8 +152,8 @@ impl Feed {
                     return;
                 }
                 let sender = sender.filter(|sender| sender.node == out.ctx.settings.node);
-                let queued = (message.clone(), sender.map(|sender| sender.conn), *is_skippable);
-                self.fan_out.push(out, queued, completion);
+                let sender = sender.map(|sender| sender.conn);
+                self.fan_out.push(out, message.clone(), sender, *is_skippable, completion);
             }
             RoomEvent::Members { is_reset, added, removed } => {
                 self.on_members(out, *is_reset, (added, removed));

@@ -192,37 +192,43 @@ pub(super) fn pass_through(out: &mut Output<'_>, channel: &ChannelId, request: V
     match request {
         ViewerRequest::Send(_, send) => Sessions::route_live_send(out.ctx, send, false),
         ViewerRequest::Intent { conn, reply, .. } => {
-            out.sessions.reply_to_intent(out.ctx, (conn, channel), reply, None);
+            out.sessions.reply_to_intent(out.ctx, conn, channel, reply, None);
         }
     }
 }
 
 /// Asks a connection to retry a join or leave.
-pub(super) fn reject_busy(out: &mut Output<'_>, to: (ConnId, &ChannelId), reply: IntentReply) {
-    out.sessions.reply_to_intent(out.ctx, to, reply, Some(Code::SystemError));
+pub(super) fn reject_busy(
+    out: &mut Output<'_>,
+    conn: ConnId,
+    channel: &ChannelId,
+    reply: IntentReply,
+) {
+    out.sessions.reply_to_intent(out.ctx, conn, channel, reply, Some(Code::SystemError));
 }
 
 impl Feed {
     pub(super) fn on_request(
         &mut self,
-        (out, connections): (&mut Output<'_>, &mut Connections),
+        out: &mut Output<'_>,
+        connections: &mut Connections,
         request: ViewerRequest,
     ) {
         let conn = request.conn();
         let waiting_count = connections.waiting.get(&conn).copied().unwrap_or(0);
         if waiting_count == 0 && self.can_decide(out.sessions, &request) {
-            return self.complete((out, connections), request, None);
+            return self.complete(out, connections, request, None);
         }
         let is_full = waiting_count >= CONNECTION_COUNT_MAX || out.ctx.memory.joins.is_full();
         // The connection's send window limits its SENDs.
         if is_full && let ViewerRequest::Intent { reply, .. } = request {
-            return reject_busy(out, (conn, &self.channel), reply);
+            return reject_busy(out, conn, &self.channel, reply);
         }
         let now_ms = out.ctx.now.mono_ms;
         let is_limited = request.is_join() && !connections.join_rate.try_spend(conn, now_ms);
         let verdict = is_limited.then_some(JoinVerdict::Rejected(Code::RateLimit));
         if is_limited && self.is_room && waiting_count == 0 {
-            return self.complete((out, connections), request, verdict);
+            return self.complete(out, connections, request, verdict);
         }
         let size = request.size() + self.channel.id.len();
         connections.waiting.insert(conn, waiting_count + 1);
@@ -249,7 +255,8 @@ impl Feed {
     /// Carries a request out and answers it. A new viewer without a verdict has timed out.
     fn complete(
         &mut self,
-        (out, connections): (&mut Output<'_>, &mut Connections),
+        out: &mut Output<'_>,
+        connections: &mut Connections,
         request: ViewerRequest,
         verdict: Option<JoinVerdict>,
     ) {
@@ -267,17 +274,18 @@ impl Feed {
                 Code::Success
             }
             Intent::Join { wants_count, .. } => {
-                let code = self.join((out, connections), conn, verdict);
+                let code = self.join(out, connections, conn, verdict);
                 self.fan_out.set_wants_count(conn, wants_count);
                 code
             }
         };
-        out.sessions.reply_to_intent(out.ctx, (conn, &self.channel), reply, Some(code));
+        out.sessions.reply_to_intent(out.ctx, conn, &self.channel, reply, Some(code));
     }
 
     fn join(
         &mut self,
-        (out, connections): (&Output<'_>, &mut Connections),
+        out: &Output<'_>,
+        connections: &mut Connections,
         conn: ConnId,
         verdict: Option<JoinVerdict>,
     ) -> Code {
@@ -298,10 +306,7 @@ impl Feed {
     }
 
     /// Completes the requests that need no response or have timed out, then sends the next batch.
-    pub(super) fn advance_joins(
-        &mut self,
-        (out, connections): (&mut Output<'_>, &mut Connections),
-    ) {
+    pub(super) fn advance_joins(&mut self, out: &mut Output<'_>, connections: &mut Connections) {
         let now_ms = out.ctx.now.mono_ms;
         self.joins.in_flight.take_if(|sent| sent.deadline_ms <= now_ms);
         while self.joins.in_flight.is_none()
@@ -311,7 +316,7 @@ impl Feed {
                 || self.can_decide(out.sessions, &first.request))
             && let Some(Waiting { request, verdict, .. }) = self.joins.pop(connections)
         {
-            self.complete((out, connections), request, verdict);
+            self.complete(out, connections, request, verdict);
         }
         if is_never_room(out.ctx, &self.channel) {
             self.joins.in_flight = None;
@@ -348,9 +353,11 @@ impl Feed {
     /// Handles the leader's response. `verdicts` is `None` if the channel is not a room.
     pub(super) fn on_joined(
         &mut self,
-        (out, connections): (&mut Output<'_>, &mut Connections),
+        out: &mut Output<'_>,
+        connections: &mut Connections,
         number: u64,
-        (verdicts, backlog): (Option<&[JoinVerdict]>, u8),
+        verdicts: Option<&[JoinVerdict]>,
+        backlog: u8,
     ) {
         let Some(in_flight) = self.joins.in_flight.take_if(|sent| sent.batch.number == number)
         else {
@@ -369,7 +376,7 @@ impl Feed {
                 continue;
             };
             let of_leader = if request.is_join() { verdicts.next().copied() } else { None };
-            self.complete((out, connections), request, verdict.or(of_leader));
+            self.complete(out, connections, request, verdict.or(of_leader));
         }
         self.fan_out.apply_views(out.sessions, &in_flight.views);
         self.fan_out.drop_unused_replay();

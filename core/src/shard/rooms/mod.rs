@@ -20,7 +20,7 @@ mod viewers;
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-pub(crate) use self::audience::Sources;
+pub(crate) use self::audience::{RoomMessage, Sources};
 use self::{
     audience::Audiences,
     fan_out::Output,
@@ -67,9 +67,14 @@ pub(crate) struct Rooms {
 }
 
 /// The other components that rooms use.
-pub(crate) type Parts<'a> = (&'a mut Context, &'a mut Sessions, &'a mut Delivery);
+pub(crate) struct Parts<'a> {
+    pub(crate) ctx: &'a mut Context,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut Delivery,
+}
 
-fn output<'a>((ctx, sessions, delivery): Parts<'a>, lagging: &'a Map<ConnId, Lag>) -> Output<'a> {
+fn output<'a>(parts: Parts<'a>, lagging: &'a Map<ConnId, Lag>) -> Output<'a> {
+    let Parts { ctx, sessions, delivery } = parts;
     Output { ctx, sessions, completions: &mut delivery.completions, lagging }
 }
 
@@ -120,11 +125,12 @@ impl Rooms {
 
     pub(crate) fn on_request(
         &mut self,
-        (ctx, sessions, delivery): Parts<'_>,
+        parts: Parts<'_>,
         channel: ChannelId,
         request: ViewerRequest,
     ) {
-        let out = &mut output((ctx, sessions, delivery), &self.lagging);
+        let Parts { ctx, sessions, delivery } = parts;
+        let out = &mut output(Parts { ctx, sessions, delivery }, &self.lagging);
         let is_new = !self.feeds.contains_key(&channel.id);
         let is_send = matches!(request, ViewerRequest::Send(..));
         // Decided here, so that the response does not reveal whether the room exists.
@@ -137,7 +143,7 @@ impl Rooms {
             && !budget::admits_viewers(&out.ctx.memory)
             && let ViewerRequest::Intent { conn, reply, .. } = request
         {
-            return reject_busy(out, (conn, &channel), reply);
+            return reject_busy(out, conn, &channel, reply);
         }
         let room = channel.id.clone();
         self.touched.insert(room.clone());
@@ -146,7 +152,7 @@ impl Rooms {
             self.connections.memory.add(&out.ctx.memory, feed.size());
             feed
         });
-        feed.on_request((out, &mut self.connections), request);
+        feed.on_request(out, &mut self.connections, request);
         self.release(&ctx.memory, &room);
     }
 
@@ -169,7 +175,7 @@ impl Rooms {
 
     /// Passes a leader's event on to the other shards that it names, and applies it here if named.
     pub(crate) fn on_batch(&mut self, parts: Parts<'_>, batch: &RoomBatch, completion: Completion) {
-        let (ctx, sessions, delivery) = parts;
+        let Parts { ctx, sessions, delivery } = parts;
         let (me, shard_count) = (ctx.me(), ctx.settings.shard_count);
         for &shard in batch.shards.iter().filter(|id| **id != me.shard && id.0 < shard_count) {
             let (channel, event) = (batch.channel.clone(), batch.event.clone());
@@ -180,8 +186,8 @@ impl Rooms {
         if batch.shards.contains(&me.shard)
             && let Some(feed) = self.feeds.get_mut(&batch.channel.id)
         {
-            let out = &mut output((ctx, sessions, delivery), &self.lagging);
-            feed.on_event((out, &mut self.connections), (batch.position, &batch.event), completion);
+            let out = &mut output(Parts { ctx, sessions, delivery }, &self.lagging);
+            feed.on_event(out, &mut self.connections, batch.position, &batch.event, completion);
             self.touched.insert(batch.channel.id.clone());
         }
     }
@@ -196,7 +202,8 @@ impl Rooms {
     }
 
     /// Runs timers, writes a slice of the output that is due, and sends the next batches of joins.
-    pub(crate) fn step(&mut self, (ctx, sessions, delivery): Parts<'_>, is_congested: bool) {
+    pub(crate) fn step(&mut self, parts: Parts<'_>, is_congested: bool) {
+        let Parts { ctx, sessions, delivery } = parts;
         if self.next_tick_ms <= ctx.now.mono_ms {
             self.next_tick_ms = ctx.now.mono_ms + TICK_MS;
             self.audiences.tick(ctx, delivery);
@@ -208,13 +215,13 @@ impl Rooms {
             self.reschedule(self.touched.get_index(index).cloned(), ctx.now.mono_ms);
         }
         if !is_congested {
-            self.write((ctx, sessions, delivery));
+            self.write(Parts { ctx, sessions, delivery });
         }
         let mut touched = std::mem::take(&mut self.touched);
         for room in touched.drain(..) {
             if let Some(feed) = self.feeds.get_mut(&room) {
-                let out = &mut output((ctx, sessions, delivery), &self.lagging);
-                feed.advance_joins((out, &mut self.connections));
+                let out = &mut output(Parts { ctx, sessions, delivery }, &self.lagging);
+                feed.advance_joins(out, &mut self.connections);
             }
             self.release(&ctx.memory, &room);
         }
@@ -257,7 +264,8 @@ impl Rooms {
         }
     }
 
-    fn write(&mut self, (ctx, sessions, delivery): Parts<'_>) {
+    fn write(&mut self, parts: Parts<'_>) {
+        let Parts { ctx, sessions, delivery } = parts;
         let (now_ms, mut left) = (ctx.now.mono_ms, STEP_COST);
         while left > 0
             && self.write_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
@@ -268,9 +276,9 @@ impl Rooms {
                 continue;
             };
             feed.scheduled_ms = None;
-            let out = &mut output((ctx, sessions, delivery), &self.lagging);
+            let out = &mut output(Parts { ctx, sessions, delivery }, &self.lagging);
             let on_removed = |conn| self.connections.watched.remove(conn, &room);
-            let cost = feed.fan_out.write(out, (&feed.channel, left), on_removed);
+            let cost = feed.fan_out.write(out, &feed.channel, left, on_removed);
             left = left.saturating_sub(cost.max(1));
             if !feed.joins.is_empty() {
                 self.touched.insert(room.clone());

@@ -44,17 +44,24 @@ impl Context {
         if !inner.is_harmful_if_late() || !(is_local || self.format >= format::RELEASE_0_6) {
             return request;
         }
-        let mut deadline_ms = self.accept_until_ms(timeout_ms);
-        if !is_local {
-            let age_max_ms = READING_TIMEOUTS * self.settings.request_ms;
-            let reading = self.routing.peer(node).and_then(|peer| peer.clock);
-            let reading = reading.filter(|known| self.now.mono_ms < known.local_ms + age_max_ms);
-            deadline_ms = reading.map_or(0, |ClockReading { peer_ms, local_ms }| {
-                peer_ms.saturating_add(deadline_ms).saturating_sub(local_ms)
-            });
-        }
+        let until_ms = self.accept_until_ms(timeout_ms);
+        let deadline_ms = if is_local {
+            until_ms
+        } else if let Some(reading) = self.recent_reading(node) {
+            reading.peer_ms.saturating_add(until_ms).saturating_sub(reading.local_ms)
+        } else {
+            // This deadline has passed on any clock, so the leader responds with its time.
+            0
+        };
         let timed = TimedRequest { request: inner.clone(), deadline_ms };
         Arc::new(ShardRequest::Timed(Box::new(timed)))
+    }
+
+    /// The last reading of a peer's clock, unless that clock may have drifted too far since.
+    fn recent_reading(&self, node: NodeId) -> Option<ClockReading> {
+        let reading = self.routing.peer(node)?.clock?;
+        let age_max_ms = READING_TIMEOUTS * self.settings.request_ms;
+        (self.now.mono_ms < reading.local_ms + age_max_ms).then_some(reading)
     }
 
     pub(super) fn on_clock_read(&mut self, node: NodeId, peer_ms: u64) {

@@ -11,7 +11,9 @@ mod deadlines;
 mod requests;
 mod sends;
 
-pub(crate) use self::requests::{Caller, Destination, FinishedRequest, Rejections, Requester};
+pub(crate) use self::requests::{
+    Caller, Destination, FinishedRequest, Incoming, Rejections, Requester,
+};
 use self::{
     cut_off::Connectivity, deadlines::ClockReading, requests::PendingRequests, sends::Sends,
 };
@@ -251,7 +253,8 @@ impl Routing {
     pub(crate) fn set_up(
         &mut self,
         node: NodeId,
-        (incarnation, shard_count): (u64, u16),
+        incarnation: u64,
+        shard_count: u16,
         clock_ms: i64,
     ) {
         let known = self.peers.get(&node).filter(|known| known.incarnation == incarnation);

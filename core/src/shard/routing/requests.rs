@@ -58,6 +58,14 @@ impl Caller {
     }
 }
 
+/// A request that this shard is serving.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Incoming<'a> {
+    pub(crate) caller: Caller,
+    /// The request as it arrived, for replay after a storage read.
+    pub(crate) request: &'a Arc<ShardRequest>,
+}
+
 /// The local component waiting for a response.
 #[derive(Debug)]
 pub(crate) enum Requester {

@@ -19,8 +19,8 @@ const THIRD: NodeId = NodeId(3);
 fn follower() -> (Context, RaftGroupId) {
     let mut ctx = context(Settings::default());
     let raft_group = ctx.raft_group_of("g");
-    ctx.routing.set_up(SECOND, (1, 1), 0);
-    ctx.routing.set_up(THIRD, (1, 1), 0);
+    ctx.routing.set_up(SECOND, 1, 1, 0);
+    ctx.routing.set_up(THIRD, 1, 1, 0);
     lead(&mut ctx, raft_group, SECOND, 2);
     (ctx, raft_group)
 }

@@ -70,7 +70,8 @@ impl Sessions {
         &mut self,
         ctx: &mut Context,
         uid: &str,
-        (conn, with_text): (ConnId, bool),
+        conn: ConnId,
+        with_text: bool,
     ) {
         let is_of_user = |live: &Live| &*live.uid == uid;
         if self.find(conn).and_then(|link| link.session.live()).is_some_and(is_of_user) {

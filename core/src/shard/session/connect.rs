@@ -39,7 +39,8 @@ impl Sessions {
         &mut self,
         ctx: &mut Context,
         link: &mut ConnState,
-        (rpc, id): (&RpcConnect<'_>, RpcId<'static>),
+        rpc: &RpcConnect<'_>,
+        id: RpcId<'static>,
     ) -> ReadAction {
         let connect = Connect {
             version: rpc.version,
@@ -51,7 +52,7 @@ impl Sessions {
             client_key: "",
         };
         let needs_v3 = rpc.needs_v3(&id);
-        let action = self.on_connect(ctx, link, (&connect, Some(id)));
+        let action = self.on_connect(ctx, link, &connect, Some(id));
         if let Session::Authenticating(pending) = &mut link.session {
             pending.needs_v3 = needs_v3;
         }
@@ -62,7 +63,8 @@ impl Sessions {
         &mut self,
         ctx: &mut Context,
         link: &mut ConnState,
-        (connect, rpc_id): (&Connect<'_>, Option<RpcId<'static>>),
+        connect: &Connect<'_>,
+        rpc_id: Option<RpcId<'static>>,
     ) -> ReadAction {
         link.resolve_client_address(ctx, None);
         ctx.metrics.connect_frames += 1;

@@ -1,13 +1,16 @@
-//! What the manager shows of a shard whose clients' sends wait.
+//! When sends are slow, an operator needs to know which shard is overloaded, and by whom. So a
+//! shard remembers its longest recent wait, and the manager shows it with the busiest senders.
 
 use std::cmp::Reverse;
 
 use super::Sessions;
 use crate::{request::Overload, shard::context::Context};
 
-/// A shard whose sends wait this long is reported as overloaded, for `REPORT_MS` and with so many senders.
+/// A shard whose sends wait this long is reported as overloaded.
 const WAIT_MS_MIN: u64 = 500;
+/// How long it is reported after the last such wait.
 const REPORT_MS: u64 = 5_000;
+/// The most senders that a report names.
 const SENDERS_MAX: usize = 10;
 
 #[derive(Debug, Default)]

@@ -181,7 +181,7 @@ impl Sessions {
         ctx.metrics.traffic.frames_in += 1;
         match (&mut link.session, frame) {
             (Session::Greeting, Frame::Connect(connect)) => {
-                self.on_connect(ctx, link, (&connect, None))
+                self.on_connect(ctx, link, &connect, None)
             }
             (Session::Greeting, _) => {
                 let reason = match ctx.settings.json_off {
@@ -209,11 +209,11 @@ impl Sessions {
                 ReadAction::Next
             }
             (Session::Live(_), Frame::Recvack(ack)) => {
-                on_recvack(ctx, link, (ack.flags, ack.message_id));
+                on_recvack(ctx, link, ack.flags, ack.message_id);
                 ReadAction::Next
             }
             (Session::Live(_), Frame::Sub(sub)) => {
-                self.on_sub(ctx, link.conn, (&sub, None));
+                self.on_sub(ctx, link.conn, &sub, None);
                 ReadAction::Next
             }
             (Session::Live(_), Frame::Ping) => {
@@ -254,7 +254,7 @@ impl Sessions {
         let id = request.id.unwrap_or_default();
         match (&mut link.session, request.call) {
             (Session::Greeting, RpcCall::Connect(connect)) => {
-                self.on_rpc_connect(ctx, link, (&connect, id.into_owned()))
+                self.on_rpc_connect(ctx, link, &connect, id.into_owned())
             }
             (Session::Greeting, _) => {
                 let reason = "the first request must be connect";
@@ -272,12 +272,12 @@ impl Sessions {
             }
             (Session::Live(_), RpcCall::Send(send)) => {
                 let size = send.payload.len();
-                submit_rpc(ctx, link, (send, id.into_owned()), waited_us);
+                submit_rpc(ctx, link, send, id.into_owned(), waited_us);
                 self.window.on_send(ctx, link, size, waited_us);
                 ReadAction::Next
             }
             (Session::Live(_), RpcCall::Recvack(ack)) => {
-                on_recvack(ctx, link, (ack.flags, ack.message_id));
+                on_recvack(ctx, link, ack.flags, ack.message_id);
                 ReadAction::Next
             }
             (Session::Live(_), RpcCall::EnableUpdates(updates)) => {
@@ -287,7 +287,7 @@ impl Sessions {
             (Session::Live(_), RpcCall::Sub(call)) => {
                 let RpcSub { action, channel_type, ref sub_no, ref channel_id, ref param } = call;
                 let sub = Sub { setting: 0, sub_no, channel_id, channel_type, action, param };
-                self.on_sub(ctx, link.conn, (&sub, Some(id.into_owned())));
+                self.on_sub(ctx, link.conn, &sub, Some(id.into_owned()));
                 ReadAction::Next
             }
             (Session::Live(_), RpcCall::Ping) => {

@@ -56,11 +56,7 @@ impl ConnState {
 /// Handles a RECVACK. A command message acknowledged by a master device need not be fetched again,
 /// so the user's cursor advances, as does the device's own if it has one. If that update is lost,
 /// the message is delivered again.
-pub(super) fn on_recvack(
-    ctx: &mut Context,
-    link: &mut ConnState,
-    (flags, message_id): (Flags, i64),
-) {
+pub(super) fn on_recvack(ctx: &mut Context, link: &mut ConnState, flags: Flags, message_id: i64) {
     ctx.metrics.recvacks += 1;
     let Some(live) = link.session.live_mut().filter(|_| !flags.no_persist) else {
         return;

@@ -29,7 +29,7 @@ use crate::{
         reason_code::Code,
     },
     shard::{
-        context::{Context, Reason, Rejected},
+        context::{Ack, Context, Reason, Rejected},
         hooks, rate_limit,
         task::ClientSend,
     },
@@ -158,7 +158,8 @@ pub(super) fn submit(
 pub(super) fn submit_rpc(
     ctx: &mut Context,
     link: &mut ConnState,
-    (send, rpc_id): (RpcSend<'_>, RpcId<'static>),
+    send: RpcSend<'_>,
+    rpc_id: RpcId<'static>,
     waited_us: u32,
 ) {
     let id = ctx.ids.next(ctx.now.unix_ms);
@@ -374,12 +375,8 @@ impl Sessions {
     }
 
     /// Writes the SENDACK or JSON-RPC result of a send.
-    pub(crate) fn acknowledge(
-        &mut self,
-        ctx: &mut Context,
-        origin: Origin,
-        (message_id, seq, reason): (i64, u64, Reason),
-    ) {
+    pub(crate) fn acknowledge(&mut self, ctx: &mut Context, origin: Origin, ack: Ack) {
+        let Ack { message_id, seq, reason } = ack;
         let Origin::Session { session, client_seq, flags, rpc } = origin else {
             return;
         };

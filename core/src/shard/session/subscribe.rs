@@ -14,7 +14,7 @@ use crate::{
         room::Intent,
     },
     shard::{
-        context::{Context, Reason},
+        context::{Ack, Context, Reason},
         task::{ClientSend, IntentReply, RoomTask, ViewerRequest},
     },
 };
@@ -41,7 +41,8 @@ impl Sessions {
         &mut self,
         ctx: &mut Context,
         conn: ConnId,
-        (sub, rpc_id): (&Sub<'_>, Option<RpcId<'static>>),
+        sub: &Sub<'_>,
+        rpc_id: Option<RpcId<'static>>,
     ) {
         // Earlier SENDs must not be overtaken by a leave.
         self.submit_sends(ctx);
@@ -64,7 +65,8 @@ impl Sessions {
     pub(crate) fn reply_to_intent(
         &mut self,
         ctx: &mut Context,
-        (conn, channel): (ConnId, &ChannelId),
+        conn: ConnId,
+        channel: &ChannelId,
         reply: IntentReply,
         code: Option<Code>,
     ) {
@@ -72,7 +74,11 @@ impl Sessions {
             (IntentReply::Send(send), None) => route(ctx, send),
             // Written directly, so that it precedes the backlog.
             (IntentReply::Send(send), Some(code)) => {
-                self.acknowledge(ctx, send.origin, (send.message.id, 0, Reason::Code(code)));
+                self.acknowledge(
+                    ctx,
+                    send.origin,
+                    Ack { message_id: send.message.id, seq: 0, reason: Reason::Code(code) },
+                );
             }
             // Existing listeners of the JS SDK do not expect a reply.
             (IntentReply::Sub { rpc_id: None, .. }, None) => {}

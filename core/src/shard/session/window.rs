@@ -22,16 +22,18 @@ use crate::{
     util::recent_usage::RecentUsage,
 };
 
-/// The acknowledgement latency that a shard settles at if busy connections overload it, and if calm ones do.
+/// The acknowledgement latency that a shard settles at if busy connections overload it.
 const LATENCY_MS: u64 = 50;
+/// The same if calm connections overload it.
 const CROWD_LATENCY_MS: u64 = 200;
 /// An acknowledgement that takes longer has waited in a queue.
 const SLOW_US: u64 = 25_000;
 /// The smallest window, which covers slow disks and distant peers.
 const WINDOW_MIN: usize = 256 << 10;
-/// The recent usage at which a connection is busy, and the most that one send adds to it. So it takes several sends,
-/// however large: about one every 1.5 s.
+/// The recent usage at which a connection is busy.
 const BUSY_USAGE: usize = 1 << 10;
+/// The most that one send adds to the usage. So becoming busy takes several sends, however large:
+/// about one every 1.5 s.
 const SEND_USAGE_MAX: usize = 384;
 /// An expired send counts less than a stored one, so that equal senders take turns at being rejected.
 const EXPIRED_USAGE: usize = SEND_USAGE_MAX / 2;
@@ -209,8 +211,12 @@ impl SendWindow {
 
     /// Whether the sends of a connection with this usage would exceed a window or overtake lighter ones.
     fn must_wait(&self, ctx: &Context, usage: RecentUsage) -> bool {
-        let is_behind = |(first, _): &(RecentUsage, ConnId)| *first < usage.rank(ctx.now.mono_us);
-        self.queue.first().is_some_and(is_behind) || !self.has_room(ctx, usage)
+        if let Some((lightest, _)) = self.queue.first()
+            && *lightest < usage.rank(ctx.now.mono_us)
+        {
+            return true;
+        }
+        !self.has_room(ctx, usage)
     }
 
     /// Whether a connection that is not queued would get ahead of those that are, if its sends were admitted now.
@@ -359,7 +365,10 @@ impl SendWindow {
 
     /// Takes the connection whose turn it is out of the queue.
     pub(super) fn next_turn(&mut self, ctx: &Context) -> Option<ConnId> {
-        let (_, conn) = self.has_turn(ctx).then(|| self.queue.pop_first())??;
+        if !self.has_turn(ctx) {
+            return None;
+        }
+        let (_, conn) = self.queue.pop_first()?;
         Some(conn)
     }
 

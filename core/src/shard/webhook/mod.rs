@@ -55,6 +55,15 @@ const AGE_CHECK_MS: u64 = 30_000;
 #[derive(Debug, Default)]
 pub(crate) struct Webhook(Map<RaftGroupId, Feed>);
 
+/// Identifies an event that a leader has in flight.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EventKey {
+    pub(crate) raft_group: RaftGroupId,
+    /// That of the Raft group's feed. A result for an earlier one is ignored.
+    pub(crate) incarnation: u64,
+    pub(crate) number: u64,
+}
+
 /// The state from which events are built.
 pub(crate) struct Sources<'a> {
     pub(crate) cache: &'a mut StateCache,
@@ -246,7 +255,8 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        (raft_group, incarnation): (RaftGroupId, u64),
+        raft_group: RaftGroupId,
+        incarnation: u64,
         rows: Rows,
     ) {
         let Some(feed) = self.feed_of(raft_group, incarnation) else {
@@ -337,8 +347,8 @@ impl Webhook {
                     ctx.tasks.push_back(Task::Dispatched { raft_group, incarnation, number });
                 } else {
                     let recipients = Some(recipients).filter(|uids| !uids.is_empty());
-                    let subject = (message, ctx.now.mono_ms, recipients);
-                    self.find_offline(ctx, sources, (raft_group, number), subject);
+                    let lookup = Lookup::new(message, ctx.now.mono_ms, recipients);
+                    self.find_offline(ctx, sources, raft_group, number, lookup);
                 }
             }
             (Some(WebhookRecord::Stored { .. }) | None, _) => {}
@@ -350,9 +360,10 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        (raft_group, incarnation, number): (RaftGroupId, u64, u64),
+        key: EventKey,
         is_offline: bool,
     ) {
+        let EventKey { raft_group, incarnation, number } = key;
         let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
         };
@@ -391,9 +402,9 @@ impl Webhook {
             .filter(|raft_group| self.is_raft_group_busy(sources.replicas, **raft_group));
         for raft_group in busy.copied().collect::<Vec<RaftGroupId>>() {
             self.check_age(ctx, sources, raft_group);
-            for (number, lookup) in self.take_failed(raft_group) {
-                let subject = (lookup.message, lookup.copied_ms, lookup.recipients);
-                self.find_offline(ctx, sources, (raft_group, number), subject);
+            for (number, failed) in self.take_failed(raft_group) {
+                let lookup = Lookup::new(failed.message, failed.copied_ms, failed.recipients);
+                self.find_offline(ctx, sources, raft_group, number, lookup);
             }
             self.record_online_devices(ctx, sources, raft_group);
             self.report_offline_devices(ctx, sources, raft_group);
@@ -457,7 +468,8 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        (raft_group, incarnation): (RaftGroupId, u64),
+        raft_group: RaftGroupId,
+        incarnation: u64,
         rows: &Rows,
     ) {
         let (Some(feed), Some(state)) =

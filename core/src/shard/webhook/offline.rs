@@ -1,11 +1,13 @@
-//! Finds the users for `msg.offline` (docs/develop/webhooks.md#msgoffline): recipients without a master
-//! session. Their presence owners are queried when an event enters the window or an unstored
-//! message is delivered. The result is not replicated, so a new leader queries again.
-
-use std::sync::Arc;
+//! Finds the users for `msg.offline` (docs/develop/webhooks.md#msgoffline): recipients without a
+//! master session.
+//!
+//! A channel's leader does not know who is online; only each recipient's presence owner does. So
+//! the owners are queried when an event enters the window or an unstored message is delivered. The
+//! result is not replicated, so a new leader queries again.
 
 use super::{
-    InFlight, Sources, WINDOW_COUNT_MAX, WINDOW_SIZE_MAX, Webhook, dispatch, size_of, webhook_flag,
+    EventKey, InFlight, Sources, WINDOW_COUNT_MAX, WINDOW_SIZE_MAX, Webhook, dispatch, size_of,
+    webhook_flag,
 };
 use crate::{
     memory_budget::Queue,
@@ -21,7 +23,7 @@ use crate::{
         context::Context,
         presence::{Presence, UserSession},
         revalidation::{FRESH_MS, Recipient},
-        routing::{Caller, Destination, Requester},
+        routing::{Caller, Destination, Incoming, Requester},
         task::Task,
     },
     util::map::Set,
@@ -29,15 +31,15 @@ use crate::{
 
 /// The window bytes charged to an event while its recipient count is unknown.
 pub(super) const UNKNOWN_SIZE: usize = WINDOW_SIZE_MAX / 16;
+/// The window bytes charged to an event per recipient.
+const RECIPIENT_SIZE: usize = 24;
 /// The most users in one event for an unacknowledged message. Larger events omit unread counts.
 const UNACKED_USERS_MAX: usize = 1_000;
 
 /// An event of a Raft group's feed whose offline recipients are known.
 #[derive(Debug)]
 pub(crate) struct OfflineEvent {
-    raft_group: RaftGroupId,
-    incarnation: u64,
-    number: u64,
+    key: EventKey,
     uids: Vec<Name>,
 }
 
@@ -56,10 +58,31 @@ pub(super) struct Lookup {
     /// When the message was applied or read from storage (`Now::mono_ms`).
     pub(super) copied_ms: u64,
     pub(super) recipients: Option<Vec<Name>>,
-    /// The number of outstanding responses.
+    /// The number of outstanding [`PartialResult`]s.
     pub(super) left: usize,
     offline: Vec<Name>,
     pub(super) has_failed: bool,
+}
+
+/// One of the results that a [`Lookup`] waits for.
+#[derive(Clone, Copy)]
+enum PartialResult<'a> {
+    /// All queries have been started. Until then, early responses must not complete the lookup.
+    AllQueried,
+    /// The uids without a master session among those of one query.
+    Offline(&'a [Name]),
+    /// A query, or the request for the member list, has failed.
+    Failed,
+}
+
+impl Lookup {
+    pub(super) fn new(
+        message: SharedMessage,
+        copied_ms: u64,
+        recipients: Option<Vec<Name>>,
+    ) -> Self {
+        Self { message, copied_ms, recipients, left: 1, offline: Vec::new(), has_failed: false }
+    }
 }
 
 impl Listing {
@@ -67,7 +90,8 @@ impl Listing {
     fn request_next(
         &mut self,
         ctx: &mut Context,
-        (raft_group, incarnation): (RaftGroupId, u64),
+        raft_group: RaftGroupId,
+        incarnation: u64,
         channel: ChannelId,
     ) -> Vec<u64> {
         if let Some(&number) = self.next.first() {
@@ -86,7 +110,8 @@ impl Webhook {
         ctx: &mut Context,
         sources: &mut Sources<'_>,
         raft_group: RaftGroupId,
-        (message, recipients): (SharedMessage, Option<Vec<Name>>),
+        message: SharedMessage,
+        recipients: Option<Vec<Name>>,
     ) {
         let Some(feed) = self.0.get_mut(&raft_group) else {
             return;
@@ -100,8 +125,8 @@ impl Webhook {
         let size = size_of(Some(&message), 0);
         feed.without_row
             .insert(number, InFlight { number, total: 0, left: 1, size, recipients_size: 0 });
-        let subject = (message, ctx.now.mono_ms, recipients);
-        self.find_offline(ctx, sources, (raft_group, number), subject);
+        let lookup = Lookup::new(message, ctx.now.mono_ms, recipients);
+        self.find_offline(ctx, sources, raft_group, number, lookup);
     }
 
     /// Starts looking up the recipients that have no master session.
@@ -109,13 +134,15 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         sources: &mut Sources<'_>,
-        (raft_group, number): (RaftGroupId, u64),
-        (message, copied_ms, recipients): (SharedMessage, u64, Option<Vec<Name>>),
+        raft_group: RaftGroupId,
+        number: u64,
+        lookup: Lookup,
     ) {
+        let message = &lookup.message;
         let group_count = ctx.settings.raft_group_count;
         let base = message.channel.command_base();
         let channel = base.unwrap_or_else(|| message.channel.clone());
-        let plan = match &recipients {
+        let plan = match &lookup.recipients {
             Some(uids) => Some(Part::plan(uids.clone(), group_count)),
             None if channel.kind == kind::PERSON => {
                 Some(Part::plan(pair_of(&channel.id), group_count))
@@ -128,26 +155,22 @@ impl Webhook {
         let Some(feed) = self.0.get_mut(&raft_group) else {
             return;
         };
-        let offline = Vec::new();
-        let lookup = Lookup { message, copied_ms, recipients, left: 1, offline, has_failed: false };
         let incarnation = feed.incarnation;
         feed.lookups.insert(number, lookup);
         match plan {
             Some(plan) => {
-                self.query_presence(
-                    ctx,
-                    sources.presence,
-                    (raft_group, incarnation, number),
-                    &plan,
-                );
-                self.on_offline_result(ctx, (raft_group, incarnation, number), Some(&[]));
+                let key = EventKey { raft_group, incarnation, number };
+                self.query_presence(ctx, sources.presence, key, &plan);
+                self.on_offline_result(ctx, key, PartialResult::AllQueried);
             }
             None => {
-                feed.size += if number < TRANSIENT_BASE { UNKNOWN_SIZE } else { 0 };
+                if number < TRANSIENT_BASE {
+                    feed.size += UNKNOWN_SIZE;
+                }
                 let listing = feed.listings.entry(channel.clone()).or_default();
                 listing.next.push(number);
                 if listing.requested.is_empty() {
-                    listing.request_next(ctx, (raft_group, incarnation), channel);
+                    listing.request_next(ctx, raft_group, incarnation, channel);
                 }
             }
         }
@@ -158,14 +181,16 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         presence: &Presence,
-        (raft_group, incarnation): (RaftGroupId, u64),
-        (channel, uids): (&ChannelId, Option<&[Name]>),
+        raft_group: RaftGroupId,
+        incarnation: u64,
+        channel: &ChannelId,
+        uids: Option<&[Name]>,
     ) {
         let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
         };
         let mut listing = feed.listings.swap_remove(channel).unwrap_or_default();
-        let numbers = listing.request_next(ctx, (raft_group, incarnation), channel.clone());
+        let numbers = listing.request_next(ctx, raft_group, incarnation, channel.clone());
         if !listing.requested.is_empty() {
             feed.listings.insert(channel.clone(), listing);
         }
@@ -174,11 +199,14 @@ impl Webhook {
         let (group_count, inline_max) =
             (ctx.settings.raft_group_count, ctx.settings.inline_members_max);
         let plan = uids.map(|uids| Part::member_plan(uids.to_vec(), group_count, inline_max));
-        for event in numbers.into_iter().map(|number| (raft_group, incarnation, number)) {
+        for number in numbers {
+            let key = EventKey { raft_group, incarnation, number };
             if let Some(plan) = &plan {
-                self.query_presence(ctx, presence, event, plan);
+                self.query_presence(ctx, presence, key, plan);
+                self.on_offline_result(ctx, key, PartialResult::AllQueried);
+            } else {
+                self.on_offline_result(ctx, key, PartialResult::Failed);
             }
-            self.on_offline_result(ctx, event, plan.as_ref().map(|_| &[][..]));
         }
     }
 
@@ -186,13 +214,14 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         presence: &Presence,
-        (raft_group, incarnation, number): (RaftGroupId, u64, u64),
+        key: EventKey,
         plan: &[Part],
     ) {
+        let EventKey { raft_group, incarnation, number } = key;
         let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
         };
-        let more = 24 * Part::count(plan);
+        let more = RECIPIENT_SIZE * Part::count(plan);
         // An event without a row cannot wait on disk.
         let unstored_size = || feed.without_row.values().map(|event| event.size).sum::<usize>();
         if number >= TRANSIENT_BASE
@@ -220,7 +249,7 @@ impl Webhook {
             } else {
                 let uids = part.uids.to_list();
                 if let Some(offline) = offline_among(ctx, presence, &uids) {
-                    self.on_offline_result(ctx, (raft_group, incarnation, number), Some(&offline));
+                    self.on_offline_result(ctx, key, PartialResult::Offline(&offline));
                     continue;
                 }
                 ShardRequest::Offline { uids }
@@ -238,42 +267,41 @@ impl Webhook {
         &mut self,
         ctx: &mut Context,
         presence: &Presence,
-        event: (RaftGroupId, u64, u64),
-        (request, response): (&ShardRequest, ShardResponse),
+        key: EventKey,
+        request: &ShardRequest,
+        response: ShardResponse,
     ) {
         let uids = if let ShardResponse::Uids(uids) = &response { Some(&**uids) } else { None };
         match (request, uids) {
             (ShardRequest::Recipients { channel }, _) => {
-                self.on_recipients(ctx, presence, (event.0, event.1), (channel, uids));
+                self.on_recipients(ctx, presence, key.raft_group, key.incarnation, channel, uids);
             }
             (ShardRequest::Online { part, .. }, Some(online)) => {
                 let online: Set<&Name> = online.iter().collect();
                 let members = part.uids.as_set().into_iter().flat_map(|set| set.iter());
                 let offline: Vec<Name> =
                     members.filter(|uid| !online.contains(uid)).cloned().collect();
-                self.on_offline_result(ctx, event, Some(&offline));
+                self.on_offline_result(ctx, key, PartialResult::Offline(&offline));
             }
-            _ => self.on_offline_result(ctx, event, uids),
+            (_, Some(offline)) => self.on_offline_result(ctx, key, PartialResult::Offline(offline)),
+            (_, None) => self.on_offline_result(ctx, key, PartialResult::Failed),
         }
     }
 
-    /// Handles one partial result: the uids without a master session, or `None` if the request
-    /// failed.
-    fn on_offline_result(
-        &mut self,
-        ctx: &mut Context,
-        (raft_group, incarnation, number): (RaftGroupId, u64, u64),
-        uids: Option<&[Name]>,
-    ) {
+    /// Finishes the event after its last result. If a query has failed, a stored event stays for a
+    /// retry.
+    fn on_offline_result(&mut self, ctx: &mut Context, key: EventKey, result: PartialResult<'_>) {
+        let EventKey { raft_group, incarnation, number } = key;
         let Some(feed) = self.feed_of(raft_group, incarnation) else {
             return;
         };
         let Some(lookup) = feed.lookups.get_mut(&number) else {
             return;
         };
-        match uids {
-            Some(uids) => lookup.offline.extend_from_slice(uids),
-            None => lookup.has_failed = true,
+        match result {
+            PartialResult::AllQueried => {}
+            PartialResult::Offline(uids) => lookup.offline.extend_from_slice(uids),
+            PartialResult::Failed => lookup.has_failed = true,
         }
         lookup.left = lookup.left.saturating_sub(1);
         let has_failed = lookup.has_failed && number < TRANSIENT_BASE;
@@ -285,7 +313,7 @@ impl Webhook {
         };
         let Lookup { message, copied_ms, offline: mut uids, .. } = lookup;
         uids.retain(|uid| *uid != message.from && &**uid != SYSTEM_UID);
-        let event = OfflineEvent { raft_group, incarnation, number, uids };
+        let event = OfflineEvent { key, uids };
         if event.uids.is_empty() {
             event.finish(ctx, None);
         } else if message.is_stored() && copied_ms + FRESH_MS <= ctx.now.mono_ms {
@@ -302,7 +330,7 @@ impl Webhook {
         event: OfflineEvent,
         message: Option<&SharedMessage>,
     ) {
-        if self.feed_of(event.raft_group, event.incarnation).is_some() {
+        if self.feed_of(event.key.raft_group, event.key.incarnation).is_some() {
             event.finish(ctx, message.cloned());
         }
     }
@@ -311,7 +339,7 @@ impl Webhook {
 impl OfflineEvent {
     /// Dispatches the event. Without a message, completes it with nothing to send.
     fn finish(self, ctx: &mut Context, message: Option<SharedMessage>) {
-        let Self { raft_group, incarnation, number, uids } = self;
+        let Self { key: EventKey { raft_group, incarnation, number }, uids } = self;
         let Some(message) = message else {
             return ctx.tasks.push_back(Task::Dispatched { raft_group, incarnation, number });
         };
@@ -350,9 +378,10 @@ pub(crate) fn on_offline_request(
 pub(crate) fn on_recipients_request(
     ctx: &mut Context,
     cache: &mut StateCache,
-    (caller, request): (Caller, &Arc<ShardRequest>),
+    incoming: Incoming<'_>,
     channel_id: &ChannelId,
 ) {
+    let Incoming { caller, request } = incoming;
     if !ctx.has_lease(channel_id.raft_group(ctx.settings.raft_group_count)) {
         return ctx.respond(caller, ShardResponse::NotLeader);
     }

@@ -16,7 +16,7 @@ use crate::{
     },
     shard::{
         context::Context,
-        presence::StatusChange,
+        presence::{SessionChange, StatusChange},
         replica::{DEVICE_PREFIX, Replicas, Waiter, parse_device_key},
     },
 };
@@ -73,7 +73,11 @@ impl Webhook {
         let commands: Vec<(Command, Waiter)> = unknown
             .take(ctx.settings.capped(DEVICES_PER_SCAN_MAX))
             .map(|(uid, session)| {
-                let change = (session.device_flag, session.session.conn.0, true);
+                let change = SessionChange {
+                    device_flag: session.device_flag,
+                    conn: session.session.conn.0,
+                    is_online: true,
+                };
                 let StatusChange { uid, device_flag, item, conn, .. } =
                     users.status(raft_group, uid, change);
                 (Command::NotifyPresence { item, uid, device_flag, conn }, Waiter::Detached)
@@ -152,6 +156,6 @@ fn check_device(
     if sessions.iter().any(|session| session.device_flag == device_flag) {
         return true;
     }
-    let offline = sources.presence.offline_status(raft_group, &uid, (device_flag, conn));
+    let offline = sources.presence.offline_status(raft_group, &uid, device_flag, conn);
     offline.is_some_and(|offline| offer_status(ctx, sources.replicas, offline))
 }

@@ -60,7 +60,7 @@ impl Fixture {
 
     /// Acknowledges one event. Returns the number up to which rows can be deleted.
     fn acknowledge(&mut self, (incarnation, number): (u64, u64)) -> Option<u64> {
-        let taken = (RAFT_GROUP, incarnation, number);
+        let taken = EventKey { raft_group: RAFT_GROUP, incarnation, number };
         self.with(|webhook, ctx, sources| webhook.on_dispatched(ctx, sources, taken, false));
         self.replicas.get(RAFT_GROUP).and_then(|state| state.webhooks_acked())
     }

@@ -201,7 +201,8 @@ impl Stream {
     /// Applies a delta of format 11. `joined` is the result of [`Self::join`].
     pub(crate) fn append_delta(
         &mut self,
-        (delta, joined): (&StreamDelta, &StreamAppend),
+        delta: &StreamDelta,
+        joined: &StreamAppend,
         time_ms: i64,
     ) -> Result<Applied, StreamError> {
         // A retry is joined differently, so the digest is that of the delta as it was sent.

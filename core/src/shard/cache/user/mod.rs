@@ -135,7 +135,7 @@ impl User {
 
     fn write(&mut self, channel: ChannelId, row: Conversation, rows: &mut Vec<Row>) {
         let old = self.conversations.insert(channel.clone(), row);
-        self.adjust_unread(&channel, (old.as_ref(), Some(&row)));
+        self.adjust_unread(&channel, old.as_ref(), Some(&row));
         if let Some(old) = old.filter(|old| old.read_to != row.read_to) {
             self.hold_devices(&channel, old.read_to, rows);
         }
@@ -162,7 +162,7 @@ impl User {
 
     fn remove(&mut self, channel: ChannelId, rows: &mut Vec<Row>) {
         if let Some(old) = self.conversations.swap_remove(&channel) {
-            self.adjust_unread(&channel, (Some(&old), None));
+            self.adjust_unread(&channel, Some(&old), None);
             self.release_devices(&channel, rows);
             let uid = self.uid.clone();
             rows.push(Row::Conversation { uid, channel, conversation: None });

@@ -25,9 +25,17 @@ use crate::{
 /// The lifetime of a cached count.
 const TTL_MS: u64 = 30_000;
 
-/// `Now::mono_ms`, the term of the user's leader, and whether channels may have seq gaps. A count
-/// is valid for only one term, because other leaders observe other messages.
-pub(crate) type UnreadStamp = (u64, u64, bool);
+/// The conditions under which a count is cached or read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnreadStamp {
+    /// `Now::mono_ms`.
+    pub(crate) now_ms: u64,
+    /// The term of the user's leader. A count is valid for only one term, because other leaders
+    /// observe other messages.
+    pub(crate) term: u64,
+    /// Whether channels may have seq gaps.
+    pub(crate) has_gaps: bool,
+}
 
 /// A cached total and its per-conversation inputs.
 #[derive(Debug, Default)]
@@ -58,9 +66,10 @@ impl User {
     /// The cached count, updated for the `new` message; `None` if it must be computed.
     pub(crate) fn unread(
         &mut self,
-        (now_ms, term, has_gaps): UnreadStamp,
+        stamp: UnreadStamp,
         new: Option<&(ChannelId, u64)>,
     ) -> Option<u64> {
+        let UnreadStamp { now_ms, term, has_gaps } = stamp;
         let may_cross_gap = |count: &Unread| {
             let last = |channel| count.ends.get(channel).map_or(0, |end| end.0);
             !count.has_gaps
@@ -90,11 +99,8 @@ impl User {
 
     /// Caches a computed count. Concurrent computations may each have seen different messages, so
     /// they are merged.
-    pub(crate) fn cache_unread(
-        &mut self,
-        (now_ms, term, has_gaps): UnreadStamp,
-        ends: Vec<UnreadRange>,
-    ) {
+    pub(crate) fn cache_unread(&mut self, stamp: UnreadStamp, ends: Vec<UnreadRange>) {
+        let UnreadStamp { now_ms, term, has_gaps } = stamp;
         let mut count = self.unread.take().filter(|count| count.term == term).unwrap_or_default();
         for UnreadRange { channel, last_seq, read_to } in ends {
             let end = count.ends.entry(channel).or_default();
@@ -126,7 +132,8 @@ impl User {
     pub(super) fn adjust_unread(
         &mut self,
         channel: &ChannelId,
-        (old, new): (Option<&Conversation>, Option<&Conversation>),
+        old: Option<&Conversation>,
+        new: Option<&Conversation>,
     ) {
         self.unread.take_if(|count| count.has_gaps && channel.command_base().is_none());
         let was_hidden = old.is_some_and(|old| old.is_hidden() && !old.has_left());
@@ -148,6 +155,10 @@ mod tests {
 
     const TERM: u64 = 7;
 
+    fn stamp_at(now_ms: u64, term: u64) -> UnreadStamp {
+        UnreadStamp { now_ms, term, has_gaps: false }
+    }
+
     fn channel(id: &str) -> ChannelId {
         ChannelId::new(id, 2)
     }
@@ -167,13 +178,13 @@ mod tests {
         for (id, read_to) in [("a", 1), ("b", 0)] {
             change(&mut user, id, ConversationAction::Join { read_to });
         }
-        user.cache_unread((0, TERM, false), vec![end("a", 3, 1), end("b", 5, 4)]);
+        user.cache_unread(stamp_at(0, TERM), vec![end("a", 3, 1), end("b", 5, 4)]);
         user
     }
 
     fn total(user: &mut User, new: Option<(&str, u64)>) -> Option<u64> {
         let new = new.map(|(id, seq)| (channel(id), seq));
-        user.unread((1, TERM, false), new.as_ref())
+        user.unread(stamp_at(1, TERM), new.as_ref())
     }
 
     #[test]
@@ -212,7 +223,7 @@ mod tests {
     #[test]
     fn new_conversation_counts_once_created() {
         let mut user = counted();
-        user.cache_unread((0, TERM, false), vec![end("new", 1, 0)]);
+        user.cache_unread(stamp_at(0, TERM), vec![end("new", 1, 0)]);
         assert_eq!(total(&mut user, None), Some(3));
         change(&mut user, "new", ConversationAction::OpenIfAbsent { read_to: 0 });
         assert_eq!(total(&mut user, None), Some(4));
@@ -230,7 +241,7 @@ mod tests {
         let mut user = counted();
         change(&mut user, "b", Hide);
         user.invalidate_unread();
-        user.cache_unread((0, TERM, false), vec![end("a", 3, 1)]);
+        user.cache_unread(stamp_at(0, TERM), vec![end("a", 3, 1)]);
         assert_eq!(total(&mut user, None), Some(2));
         change(&mut user, "b", Show);
         assert_eq!(total(&mut user, None), None, "the hidden conversation was not counted");
@@ -238,7 +249,7 @@ mod tests {
 
     #[test]
     fn count_is_not_carried_across_a_possible_gap() {
-        let stamp = (0, TERM, true);
+        let stamp = UnreadStamp { has_gaps: true, ..stamp_at(0, TERM) };
         assert_eq!(counted().unread(stamp, None), None, "it was cached before the loss");
         let cached = || {
             let mut user = counted();
@@ -256,7 +267,7 @@ mod tests {
     #[test]
     fn own_message_is_not_lost_to_a_concurrent_count() {
         for has_gaps in [false, true] {
-            let (mut user, stamp) = (counted(), (0, TERM, has_gaps));
+            let (mut user, stamp) = (counted(), UnreadStamp { has_gaps, ..stamp_at(0, TERM) });
             user.invalidate_unread();
             assert_eq!(user.unread(stamp, None), None);
             user.count_own_message(channel("a"), 4);
@@ -271,15 +282,15 @@ mod tests {
     #[test]
     fn concurrent_counts_are_merged() {
         let mut user = counted();
-        user.cache_unread((0, TERM, false), vec![end("a", 2, 1), end("b", 7, 4)]);
+        user.cache_unread(stamp_at(0, TERM), vec![end("a", 2, 1), end("b", 7, 4)]);
         assert_eq!(total(&mut user, None), Some(5));
     }
 
     #[test]
     fn timeout_term_change_and_login_invalidate_count() {
-        assert_eq!(counted().unread((TTL_MS - 1, TERM, false), None), Some(3));
-        assert_eq!(counted().unread((TTL_MS, TERM, false), None), None);
-        assert_eq!(counted().unread((1, TERM + 1, false), None), None);
+        assert_eq!(counted().unread(stamp_at(TTL_MS - 1, TERM), None), Some(3));
+        assert_eq!(counted().unread(stamp_at(TTL_MS, TERM), None), None);
+        assert_eq!(counted().unread(stamp_at(1, TERM + 1), None), None);
         let mut user = counted();
         user.invalidate_unread();
         assert_eq!(total(&mut user, None), None);

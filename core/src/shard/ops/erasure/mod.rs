@@ -30,7 +30,7 @@ requests! {
         adds_data: false,
         serve: |shard, incoming| {
             if let Some(reply) = shard.serve_erasure(incoming, *request) {
-                shard.ctx.reply(incoming.0, reply);
+                shard.ctx.reply(incoming.caller, reply);
             }
         },
     }
@@ -96,7 +96,7 @@ impl Shard {
 
     /// Returns the reply, unless the request was rejected or passed on.
     fn serve_erasure(&mut self, incoming: Incoming<'_>, request: ErasureRequest) -> Option<Reply> {
-        let caller = incoming.0;
+        let caller = incoming.caller;
         let reply = match request {
             ErasureRequest::LedGroups => ErasureReply::LedGroups(self.groups_for_jobs()),
             ErasureRequest::Status(uid) => {

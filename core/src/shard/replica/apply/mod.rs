@@ -91,6 +91,7 @@ pub(super) struct ApplyBuffers {
     results: Vec<(Waiter, Outcome)>,
 }
 
+/// A message with the users and sessions that it goes to.
 #[derive(Debug)]
 pub(crate) struct PendingDelivery {
     pub(crate) message: SharedMessage,
@@ -168,7 +169,8 @@ impl Replicas {
         ctx: &mut Context,
         cache: &mut StateCache,
         raft_group: RaftGroupId,
-        (log_id, body): (LogId, Committed),
+        log_id: LogId,
+        body: Committed,
     ) {
         if let Some(state) = self.by_id.get_mut(&raft_group) {
             state.committed.push_back((log_id, body));
@@ -334,8 +336,9 @@ impl Replicas {
         if let Some(state) = self.by_id.get_mut(&raft_group) {
             state.redelivery.report(ctx, raft_group);
             let rows = &mut output.rows;
-            let (entry, wanted_ms) = ((log_id.index, time_ms, window), ctx.settings.dedupe_ms);
-            ctx.metrics.dedupe_evicted += state.dedupe.close_entry(entry, wanted_ms, rows);
+            let wanted_ms = ctx.settings.dedupe_ms;
+            ctx.metrics.dedupe_evicted +=
+                state.dedupe.close_entry(log_id.index, time_ms, window, wanted_ms, rows);
             state.dedupe.mark(ctx.now.mono_ms);
             self.dedupe_memory.resize(dedupe_size, state.dedupe.size());
             for (&target, changes) in &output.changes {

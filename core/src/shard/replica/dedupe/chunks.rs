@@ -20,10 +20,14 @@ impl<T> Default for Chunks<T> {
     }
 }
 
-/// An item's chunk, counted from item 0, and its position there.
-fn locate(number: u64) -> (u64, usize) {
-    let len = u64::from(CHUNK_LEN);
-    (number / len, usize::try_from(number % len).unwrap_or(0))
+/// An item's chunk, counted from item 0.
+fn chunk_of(number: u64) -> u64 {
+    number / u64::from(CHUNK_LEN)
+}
+
+/// An item's position in its chunk.
+fn position_of(number: u64) -> usize {
+    usize::try_from(number % u64::from(CHUNK_LEN)).unwrap_or(0)
 }
 
 impl<T: Copy> Chunks<T> {
@@ -43,9 +47,8 @@ impl<T: Copy> Chunks<T> {
         if number < self.first {
             return None;
         }
-        let (chunk, position) = locate(number);
-        let chunk = usize::try_from(chunk - locate(self.first).0).ok()?;
-        self.chunks.get(chunk)?.get(position).copied()
+        let chunk = usize::try_from(chunk_of(number) - chunk_of(self.first)).ok()?;
+        self.chunks.get(chunk)?.get(position_of(number)).copied()
     }
 
     pub(super) fn front(&self) -> Option<T> {
@@ -57,7 +60,7 @@ impl<T: Copy> Chunks<T> {
     }
 
     pub(super) fn push(&mut self, item: T) {
-        if locate(self.next).1 == 0 {
+        if position_of(self.next) == 0 {
             self.chunks.push_back(Vec::with_capacity(CHUNK_LEN.into()));
         }
         if let Some(last) = self.chunks.back_mut() {
@@ -69,7 +72,7 @@ impl<T: Copy> Chunks<T> {
     pub(super) fn pop(&mut self) -> Option<T> {
         let item = self.front()?;
         self.first += 1;
-        if locate(self.first).1 == 0 {
+        if position_of(self.first) == 0 {
             self.chunks.pop_front();
         }
         Some(item)

@@ -23,10 +23,19 @@ const IN_FLIGHT_MAX: u64 = 65_536;
 /// Evicts nothing.
 const UNLIMITED: DedupeWindow = DedupeWindow { count_max: u64::MAX, ms: u64::MAX };
 
+/// A checkpoint of the records that this replica had applied.
+#[derive(Debug)]
+pub(super) struct Mark {
+    /// `Now::mono_ms`. It can be negative for records that were loaded from storage.
+    at_ms: i64,
+    /// The number of the record after the last applied one.
+    end: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Eviction {
-    /// Checkpoints of when (`Now::mono_ms`) this replica had applied the records before a number.
-    pub(super) marks: VecDeque<(i64, u64)>,
+    /// Oldest first.
+    pub(super) marks: VecDeque<Mark>,
     /// The eviction of the entry spans before this number has been proposed.
     planned: u64,
     planned_ms: u64,
@@ -37,12 +46,12 @@ impl Dedupe {
     pub(crate) fn mark(&mut self, mono_ms: u64) {
         let (first, next) = (self.records.first_number(), self.records.next_number());
         let (marks, mono_ms) = (&mut self.eviction.marks, mono_ms.cast_signed());
-        let is_due = |(last_ms, last): &(i64, u64)| last_ms + MARK_MS <= mono_ms && *last < next;
+        let is_due = |last: &Mark| last.at_ms + MARK_MS <= mono_ms && last.end < next;
         if first < next && marks.back().is_none_or(is_due) {
-            while marks.front().is_some_and(|(_, next)| *next <= first) {
+            while marks.front().is_some_and(|mark| mark.end <= first) {
                 marks.pop_front();
             }
-            marks.push_back((mono_ms, next));
+            marks.push_back(Mark { at_ms: mono_ms, end: next });
         }
     }
 
@@ -54,8 +63,8 @@ impl Dedupe {
         for span in numbers.rev().filter_map(|number| self.entries.get(number)) {
             held_ms -= later_ms.saturating_sub(span.time_ms).clamp(0, STORED_GAP_MS_MAX);
             later_ms = span.time_ms;
-            if marks.front().is_none_or(|(next_ms, _)| held_ms + MARK_MS <= *next_ms) {
-                marks.push_front((held_ms, span.end));
+            if marks.front().is_none_or(|next| held_ms + MARK_MS <= next.at_ms) {
+                marks.push_front(Mark { at_ms: held_ms, end: span.end });
             }
         }
     }
@@ -63,11 +72,11 @@ impl Dedupe {
     /// The number before which this replica has held all records for `age_ms`.
     fn aged_until(&self, age_ms: u64, mono_ms: u64) -> u64 {
         let marks = &self.eviction.marks;
-        let is_old = |(ms, _): &(i64, u64)| mono_ms.saturating_add_signed(-ms) >= age_ms;
+        let is_old = |mark: &Mark| mono_ms.saturating_add_signed(-mark.at_ms) >= age_ms;
         if !marks.front().is_some_and(is_old) {
             return 0;
         }
-        marks.get(marks.partition_point(is_old) - 1).map_or(0, |(_, next)| *next)
+        marks.get(marks.partition_point(is_old) - 1).map_or(0, |mark| mark.end)
     }
 
     /// Whether this replica has held any record for `age_ms`.
@@ -87,7 +96,8 @@ impl Dedupe {
         &mut self,
         age_ms: u64,
         command_count: usize,
-        (unix_ms, mono_ms): (i64, u64),
+        unix_ms: i64,
+        mono_ms: u64,
     ) -> DedupeWindow {
         let elapsed_ms = mono_ms.saturating_sub(self.eviction.planned_ms);
         let catch_up = elapsed_ms.saturating_mul(CATCH_UP_PER_MS).min(CATCH_UP_MAX);

@@ -22,12 +22,22 @@ const SENDER_COUNT_MAX: usize = 32_768;
 pub(crate) struct DedupeMemory {
     /// The size of all windows on this shard.
     size: usize,
-    /// The worst recent report from a Raft group's followers, and its expiry (`Now::mono_ms`).
-    reports: Map<RaftGroupId, (DedupeHeadroom, u64)>,
-    /// The sends admitted during a shortage, in this period and the previous one. A period is the
-    /// minimum window, so a send is counted until its record can be evicted.
-    senders: [Map<Name, u64>; 2],
+    /// The worst recent report from a Raft group's followers.
+    reports: Map<RaftGroupId, Report>,
+    /// The sends of each sender that were admitted during a shortage, in this period.
+    current_sends: Map<Name, u64>,
+    /// The same for the previous period. A period is the minimum window, so a send is counted until
+    /// its record can be evicted.
+    previous_sends: Map<Name, u64>,
     period_end_ms: u64,
+}
+
+/// A follower's shortage.
+#[derive(Debug)]
+struct Report {
+    headroom: DedupeHeadroom,
+    /// `Now::mono_ms`.
+    expiry_ms: u64,
 }
 
 impl DedupeMemory {
@@ -55,7 +65,7 @@ impl DedupeMemory {
     #[inline]
     fn headroom(&self, settings: &Settings, raft_group: RaftGroupId) -> DedupeHeadroom {
         let own = self.own_headroom(settings);
-        self.reports.get(&raft_group).map_or(own, |(reported, _)| own.min(*reported))
+        self.reports.get(&raft_group).map_or(own, |report| own.min(report.headroom))
     }
 
     /// The age at which the Raft group's records are evicted.
@@ -83,15 +93,16 @@ impl DedupeMemory {
     #[cold]
     fn admit_within(&mut self, ctx: &Context, sender: &Name, free: u64) -> bool {
         self.rotate_senders(ctx);
-        if self.senders.iter().filter_map(|period| period.get(sender)).sum::<u64>() >= free {
+        let sends_in = |period: &Map<Name, u64>| period.get(sender).copied().unwrap_or(0);
+        if sends_in(&self.current_sends) + sends_in(&self.previous_sends) >= free {
             return false;
         }
-        let [current, _] = &mut self.senders;
+        let current = &mut self.current_sends;
         if current.len() >= SENDER_COUNT_MAX {
             // Forget the lighter half, so that a flood of senders does not free the heavy ones.
             let mut counts: Vec<u64> = current.values().copied().collect();
-            let median = *counts.select_nth_unstable(SENDER_COUNT_MAX / 2).1;
-            current.retain(|_, count| *count > median);
+            let (_, median, _) = counts.select_nth_unstable(SENDER_COUNT_MAX / 2);
+            current.retain(|_, count| *count > *median);
         }
         *current.entry(sender.clone()).or_default() += 1;
         true
@@ -100,10 +111,9 @@ impl DedupeMemory {
     fn rotate_senders(&mut self, ctx: &Context) {
         let (now_ms, period_ms) = (ctx.now.mono_ms, ctx.settings.dedupe_ms_min());
         if self.period_end_ms <= now_ms {
-            let [current, _] = std::mem::take(&mut self.senders);
-            if now_ms < self.period_end_ms + period_ms {
-                self.senders = [Map::default(), current];
-            }
+            let ended = std::mem::take(&mut self.current_sends);
+            let is_recent = now_ms < self.period_end_ms + period_ms;
+            self.previous_sends = if is_recent { ended } else { Map::default() };
             self.period_end_ms = now_ms + period_ms;
         }
     }
@@ -119,8 +129,8 @@ impl DedupeMemory {
         raft_group: RaftGroupId,
         headroom: DedupeHeadroom,
     ) {
-        if self.reports.get(&raft_group).is_none_or(|(worst, _)| headroom <= *worst) {
-            self.reports.insert(raft_group, (headroom, now_ms + REPORT_MS));
+        if self.reports.get(&raft_group).is_none_or(|worst| headroom <= worst.headroom) {
+            self.reports.insert(raft_group, Report { headroom, expiry_ms: now_ms + REPORT_MS });
         }
     }
 }
@@ -130,7 +140,7 @@ impl Replicas {
     /// only entries evict.
     pub(crate) fn maintain_dedupe(&mut self, ctx: &mut Context) {
         let (memory, now_ms) = (&mut self.dedupe_memory, ctx.now.mono_ms);
-        memory.reports.retain(|_, (_, expiry_ms)| *expiry_ms > now_ms);
+        memory.reports.retain(|_, report| report.expiry_ms > now_ms);
         memory.rotate_senders(ctx);
         if !memory.needs_housekeeping(&ctx.settings) {
             return;

@@ -1,6 +1,11 @@
-//! A Raft group's deduplication window (G4). It is deterministic: time comes from the entries, and
-//! eviction depends only on them. The leader decides what each entry evicts (`eviction`), according
-//! to the memory of all replicas (`memory`).
+//! A Raft group's deduplication window (G4).
+//!
+//! A send whose acknowledgement was lost is repeated, possibly to a new leader, and must not be
+//! stored twice. So every replica remembers the digests and results of recent sends.
+//!
+//! Replicas must agree on what is a duplicate, so the window is deterministic: time comes from the
+//! entries, and eviction depends only on them. The leader decides what each entry evicts
+//! (`eviction`), according to the memory of all replicas (`memory`).
 
 mod chunks;
 mod digest;
@@ -106,7 +111,7 @@ impl Dedupe {
         this.by_digest = std::array::from_fn(|_| HashTable::with_capacity(count / TABLE_COUNT));
         for (index, records) in entries {
             this.prefetch(records.iter().map(|record| record.digest));
-            records.iter().for_each(|record| this.insert(record.digest, (record.id, record.seq)));
+            records.iter().for_each(|record| this.insert(record.digest, record.id, record.seq));
             if let Some(DedupeRecord { time_ms, .. }) = records.first().copied() {
                 this.entries.push(EntrySpan { index, time_ms, end: this.records.next_number() });
             }
@@ -194,7 +199,7 @@ impl Dedupe {
     }
 
     /// Records a send immediately, so that a duplicate within the same entry is detected.
-    pub(crate) fn insert(&mut self, digest: u128, (id, seq): (i64, u64)) {
+    pub(crate) fn insert(&mut self, digest: u128, id: i64, seq: u64) {
         if let Some(older) = self.find_ref(digest) {
             self.forget(digest, older);
         }
@@ -209,7 +214,9 @@ impl Dedupe {
     /// number of evicted records that were younger than `wanted_ms`.
     pub(crate) fn close_entry(
         &mut self,
-        (index, time_ms, window): (u64, i64, DedupeWindow),
+        index: u64,
+        time_ms: i64,
+        window: DedupeWindow,
         wanted_ms: u64,
         rows: &mut Vec<Row>,
     ) -> u64 {

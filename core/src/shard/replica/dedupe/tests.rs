@@ -8,7 +8,7 @@ fn digest_of(number: u32) -> u128 {
 }
 
 fn insert(dedupe: &mut Dedupe, number: u32) {
-    dedupe.insert(digest_of(number), (number.into(), number.into()));
+    dedupe.insert(digest_of(number), number.into(), number.into());
 }
 
 fn has(dedupe: &Dedupe, number: u32) -> bool {
@@ -18,14 +18,14 @@ fn has(dedupe: &Dedupe, number: u32) -> bool {
 /// Applies an entry with the window that 0.5.0 wrote.
 fn close(dedupe: &mut Dedupe, index: u32, count_max: u64, rows: &mut Vec<Row>) -> u64 {
     let window = DedupeWindow { count_max, ms: 100 };
-    dedupe.close_entry((index.into(), index.into(), window), window.ms, rows)
+    dedupe.close_entry(index.into(), index.into(), window, window.ms, rows)
 }
 
 /// Proposes and applies an entry that adds these records, with a window of five seconds.
 fn lead(dedupe: &mut Dedupe, numbers: Range<u32>, (unix_ms, mono_ms): (i64, u64)) {
-    let window = dedupe.plan_eviction(5_000, numbers.len(), (unix_ms, mono_ms));
+    let window = dedupe.plan_eviction(5_000, numbers.len(), unix_ms, mono_ms);
     numbers.for_each(|number| insert(dedupe, number));
-    dedupe.close_entry((mono_ms, unix_ms, window), 5_000, &mut Vec::new());
+    dedupe.close_entry(mono_ms, unix_ms, window, 5_000, &mut Vec::new());
     dedupe.mark(mono_ms);
 }
 
@@ -99,7 +99,7 @@ fn newest_duplicate_is_found_until_evicted() {
     close(&mut dedupe, 0, 0, rows);
     for (index, id) in [(1, 7), (2, 8), (3, 8), (4, 9)] {
         let n = index != 4;
-        dedupe.insert(n.into(), (id, n.into()));
+        dedupe.insert(n.into(), id, n.into());
         close(&mut dedupe, index, 2, rows);
     }
     assert_eq!((dedupe.find(1), dedupe.find(0)), (Some((8, 1)), Some((9, 0))));
@@ -143,13 +143,13 @@ fn follower_drops_marks_of_evicted_records() {
     let mut follow = |n: u32| {
         insert(&mut dedupe, n);
         let window = DedupeWindow { count_max: 99, ms: 5_000 };
-        dedupe.close_entry((n.into(), i64::from(n) * 1_000, window), 0, &mut Vec::new());
+        dedupe.close_entry(n.into(), i64::from(n) * 1_000, window, 0, &mut Vec::new());
         dedupe.mark(u64::from(n) * 1_000);
     };
     (0..=200).for_each(&mut follow);
     assert_eq!(dedupe.eviction.marks.len(), 6);
     // Elected with a clock that is ahead, it still protects the records from second 196 on.
-    assert_eq!(dedupe.plan_eviction(5_000, 1, (900_000, 200_000)).ms, 900_000 - 196_000);
+    assert_eq!(dedupe.plan_eviction(5_000, 1, 900_000, 200_000).ms, 900_000 - 196_000);
 }
 
 #[test]

@@ -56,7 +56,8 @@ impl Audiences {
         &mut self,
         ctx: &mut Context,
         sources: Sources<'_>,
-        (id, from): (&ChannelId, ShardAddr),
+        id: &ChannelId,
+        from: ShardAddr,
         batch: JoinBatch,
     ) {
         let Some(channel) = sources.cache.loaded_channel(id) else { return };
@@ -85,7 +86,8 @@ impl Audiences {
         &mut self,
         ctx: &mut Context,
         sources: Sources<'_>,
-        (id, read): (&ChannelId, u64),
+        id: &ChannelId,
+        read: u64,
         rows: Rows,
     ) {
         let Some(audience) = self.rooms.get_mut(id) else { return };

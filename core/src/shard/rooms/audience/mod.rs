@@ -209,6 +209,15 @@ fn chunks(uids: Vec<Name>) -> Vec<Vec<Name>> {
     chunks
 }
 
+/// A message for the viewers of a room.
+pub(crate) struct RoomMessage {
+    pub(crate) message: SharedMessage,
+    /// The session that sent it, if any.
+    pub(crate) sender: Option<SessionAddr>,
+    /// Whether viewers that are behind may miss it.
+    pub(crate) is_skippable: bool,
+}
+
 impl Audiences {
     pub(super) fn is_empty(&self) -> bool {
         self.rooms.is_empty()
@@ -306,7 +315,7 @@ impl Audiences {
             }
         }
         if let Some(batch) = watch.joins {
-            self.on_joins(ctx, Sources { cache, delivery, is_system }, (&id, from), batch);
+            self.on_joins(ctx, Sources { cache, delivery, is_system }, &id, from, batch);
         }
     }
 
@@ -343,12 +352,7 @@ impl Audiences {
     }
 
     /// If the read failed, the shards' next watches start another.
-    pub(crate) fn on_backlog(
-        &mut self,
-        ctx: &mut Context,
-        (id, read): (&ChannelId, u64),
-        rows: Rows,
-    ) {
+    pub(crate) fn on_backlog(&mut self, ctx: &mut Context, id: &ChannelId, read: u64, rows: Rows) {
         let Some(audience) = self.rooms.get_mut(id) else { return };
         let Some((_, waiting)) = audience.loading.take_if(|(number, _)| *number == read) else {
             return;
@@ -365,8 +369,10 @@ impl Audiences {
     /// Runs `send` with a publisher for all of a room's subscribers, if it is watched.
     fn publish(
         &mut self,
-        (ctx, delivery): (&mut Context, &mut Delivery),
-        (channel, completion): (&ChannelId, Completion),
+        ctx: &mut Context,
+        delivery: &mut Delivery,
+        channel: &ChannelId,
+        completion: Completion,
         send: impl FnOnce(&mut Publisher<'_>),
     ) {
         if let Some(audience) = self.rooms.get(channel) {
@@ -380,18 +386,20 @@ impl Audiences {
     /// skippable, has written it.
     pub(crate) fn on_message(
         &mut self,
-        (ctx, delivery): (&mut Context, &mut Delivery),
-        (room, parent): (&ChannelId, Completion),
-        (message, sender, is_skippable): (SharedMessage, Option<SessionAddr>, bool),
+        ctx: &mut Context,
+        delivery: &mut Delivery,
+        room: &ChannelId,
+        parent: Completion,
+        message: RoomMessage,
     ) {
+        let RoomMessage { message, sender, is_skippable } = message;
         let Some(audience) = self.rooms.get_mut(room) else { return };
         if message.is_stored() && message.channel == *room {
             audience.backlog.insert(&ctx.memory, message.clone());
         }
-        let completion =
-            delivery.completions.enter_window(ctx, (&message, ROOM_RECIPIENTS), parent);
+        let completion = delivery.completions.enter_window(ctx, &message, ROOM_RECIPIENTS, parent);
         let event = RoomEvent::Message { message, sender, is_skippable };
-        self.publish((ctx, delivery), (room, completion), |publisher| publisher.send(event));
+        self.publish(ctx, delivery, room, completion, |publisher| publisher.send(event));
         delivery.completions.release(ctx, completion);
     }
 
@@ -409,21 +417,25 @@ impl Audiences {
 
     pub(crate) fn on_members_changed(
         &mut self,
-        parts: (&mut Context, &mut Delivery),
+        ctx: &mut Context,
+        delivery: &mut Delivery,
         room: &ChannelId,
-        (added, removed): (Vec<Name>, Vec<Name>),
+        added: Vec<Name>,
+        removed: Vec<Name>,
     ) {
         let send = |publisher: &mut Publisher<'_>| publisher.send_members(false, added, removed);
-        self.publish(parts, (room, Completion::None), send);
+        self.publish(ctx, delivery, room, Completion::None, send);
     }
 
     pub(crate) fn evict(
         &mut self,
-        parts: (&mut Context, &mut Delivery),
-        (room, completion): (&ChannelId, Completion),
+        ctx: &mut Context,
+        delivery: &mut Delivery,
+        room: &ChannelId,
+        completion: Completion,
         eviction: Eviction,
     ) {
-        self.publish(parts, (room, completion), |publisher| match eviction {
+        self.publish(ctx, delivery, room, completion, |publisher| match eviction {
             Eviction::Kick { kick_count, uids } => publisher.send_kick(kick_count, uids),
             Eviction::Close => publisher.send(RoomEvent::Closed),
         });
