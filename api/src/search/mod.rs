@@ -37,13 +37,15 @@ pub(crate) const SUMMARY: &str = "Search a user's messages";
 pub(crate) const EXAMPLE: &str =
     r#"{"uid":"u1","payload":{"content":"hello"},"highlights":["payload.content"],"limit":20}"#;
 
-/// The plugin and its path, as in [`PATH`].
-const PLUGIN: (&str, &str) = ("wk.plugin.search", "usersearch");
+/// The plugin that [`PATH`] names.
+const PLUGIN: &str = "wk.plugin.search";
+/// The rest of [`PATH`], which that plugin serves.
+const PLUGIN_PATH: &str = "usersearch";
 
 /// [`search`] on the API port, unless the plugin is installed.
 pub(crate) async fn search_or_forward(api: &ApiState, req: &ApiRequest) -> ApiResult {
     // Forwarding also checks the caller's permission to read payloads.
-    if let Some(response) = host::try_forward(api, req, PLUGIN).await? {
+    if let Some(response) = host::try_forward(api, req, PLUGIN, PLUGIN_PATH).await? {
         api.warn_rate_limited(
             "wk.plugin.search serves searches and retains recalled, deleted and erased content; \
              uninstall it to use the built-in search",

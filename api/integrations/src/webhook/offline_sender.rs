@@ -60,12 +60,12 @@ impl OfflineSender {
         let WebhookEvent::Offline { message, uids } = &dispatch.event else {
             return self.tracker.acknowledge(acks);
         };
-        let subject = (dispatch.raft_group, message);
-        let muted = self.recipients.muted(subject, uids);
+        let raft_group = dispatch.raft_group;
+        let muted = self.recipients.muted(raft_group, message, uids);
         // Counting would delay a shutdown.
         let counts = self.includes_unread && !self.tracker.is_draining.load(Ordering::Acquire);
         let unread = muted.as_ref().filter(|_| counts);
-        let unread = unread.map(|muted| self.recipients.totals(subject, uids, muted));
+        let unread = unread.map(|muted| self.recipients.totals(raft_group, message, uids, muted));
         let (muted, unread) = (muted.as_deref(), &unread.unwrap_or_default());
         let offline = OfflineEvent { message, uids, muted, unread, source: self.node };
         let body = offline.body(self.compress_above);

@@ -76,7 +76,8 @@ impl Recipients {
     /// Blocks to learn whether each recipient has muted the message's chat; `None` if unavailable.
     pub(super) fn muted(
         &self,
-        (raft_group, message): (RaftGroupId, &SharedMessage),
+        raft_group: RaftGroupId,
+        message: &SharedMessage,
         uids: &[Name],
     ) -> Option<Vec<bool>> {
         let (started, (reply, response_rx)) = (Instant::now(), flume::bounded(1));
@@ -102,7 +103,8 @@ impl Recipients {
     /// Blocks for the totals of a message's recipients; empty if unavailable.
     pub(super) fn totals(
         &self,
-        (raft_group, message): (RaftGroupId, &SharedMessage),
+        raft_group: RaftGroupId,
+        message: &SharedMessage,
         uids: &[Name],
         muted: &[bool],
     ) -> Totals {
@@ -189,7 +191,7 @@ mod tests {
         let requests = recipients.shards.receiver(ShardId(0)).unwrap();
         let message = Arc::new(message_of(1, 0));
         thread::scope(|scope| {
-            let muted = scope.spawn(|| recipients.muted((RaftGroupId(0), &message), &["u".into()]));
+            let muted = scope.spawn(|| recipients.muted(RaftGroupId(0), &message, &["u".into()]));
             for answer in [None, Some(vec![true])] {
                 if let Lookup::Muted { reply, .. } = requests.recv().unwrap() {
                     reply.send(answer).unwrap();
@@ -206,7 +208,8 @@ mod tests {
         let totals = |timestamp, uid_count| {
             let message = Arc::new(Message { timestamp, ..message_of(1, 0) });
             counter.totals(
-                (RaftGroupId(0), &message),
+                RaftGroupId(0),
+                &message,
                 &vec![Name::from("u"); uid_count],
                 &vec![false; uid_count],
             )

@@ -260,7 +260,8 @@ impl Connection {
         self: &Arc<Self>,
         path: &'static str,
         body: Bytes,
-        (timeout, callback): (Duration, ResponseCallback),
+        timeout: Duration,
+        callback: ResponseCallback,
     ) {
         if let Some(id) = self.add_pending(Method::of(path), timeout, callback) {
             let link = self.clone();

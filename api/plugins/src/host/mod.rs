@@ -422,7 +422,7 @@ impl Plugins {
     ) {
         let link = self.state().connections.get(no).cloned();
         match link {
-            Some(link) => link.call_when_ready("/plugin/route", request, (timeout, callback)),
+            Some(link) => link.call_when_ready("/plugin/route", request, timeout, callback),
             None => callback(Err(RpcError::Disconnected)),
         }
     }

@@ -130,7 +130,8 @@ fn decode<T: Message + Default>(body: Bytes) -> Result<T, RpcError> {
 /// Dispatches a plugin request.
 pub(super) async fn serve(
     api: &Api,
-    (streams, topology): (&Streams, &Topology),
+    streams: &Streams,
+    topology: &Topology,
     call: &HostRequest,
 ) -> Result<Bytes, RpcError> {
     if let Some(reason) = api.suspension()

@@ -68,7 +68,7 @@ impl Handler for PluginHandler {
             Box::pin(async move {
                 let waits_for_plugins = call.path == host_api::FORWARD;
                 let serving = async move {
-                    let result = host_api::serve(&api, (&streams, &topology), &call).await;
+                    let result = host_api::serve(&api, &streams, &topology, &call).await;
                     (call.callback)(result);
                 };
                 if waits_for_plugins {

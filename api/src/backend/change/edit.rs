@@ -64,7 +64,7 @@ pub(super) async fn update(api: &Messaging, req: &ApiRequest) -> ApiResult {
     check_epoch(api, epoch)?;
     let (submitted, mut payload) = (body.payload.clone(), body.payload);
     if is_moderated {
-        payload = moderate(api, &scope, (id, expected_version), payload).await?;
+        payload = moderate(api, &scope, id, expected_version, payload).await?;
         // A recovery may have taken back the version that moderation saw.
         check_epoch(api, epoch)?;
     }

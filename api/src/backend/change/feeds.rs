@@ -87,7 +87,7 @@ async fn read_items<T>(
 /// The lowest seq that the reader may still display, or 0 without a floor.
 async fn min_available_seq(api: &Messaging, scope: &Scope) -> Result<u64, ApiError> {
     let nothing = Selection::Range { first: 1, last: 1, count_max: 0, from_start: true };
-    let (reply, visibility) = read_as(api, (&scope.uid, &scope.channel), nothing, None).await;
+    let (reply, visibility) = read_as(api, &scope.uid, &scope.channel, nothing, None).await;
     let Reply::Messages(_) = reply else { return Err(from_reply(&reply)) };
     Ok(if visibility.floor == 0 { 0 } else { visibility.floor.saturating_add(1) })
 }

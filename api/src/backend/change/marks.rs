@@ -89,7 +89,7 @@ pub(super) async fn receipt(api: &Messaging, req: &ApiRequest) -> ApiResult {
     if !uid.is_empty() {
         // The user's own floor hides a message's receipts too.
         let selection = Selection::Find(vec![MessageSelector::Id(id)]);
-        let (reply, _) = read_as(api, (&uid, &channel), selection, None).await;
+        let (reply, _) = read_as(api, &uid, &channel, selection, None).await;
         let Reply::Found(found) = reply else { return Err(from_reply(&reply)) };
         if !found.iter().flatten().any(|message| is_visible(api, message)) {
             return Err(ChangeError::NotFound.into());

@@ -22,7 +22,8 @@ use crate::{
 pub(super) async fn moderate(
     api: &Messaging,
     scope: &Scope,
-    (id, expected_version): (i64, u64),
+    id: i64,
+    expected_version: u64,
     payload: Bytes,
 ) -> Result<Bytes, ApiError> {
     let current = find(api, &scope.channel, id).await?;

@@ -9,14 +9,17 @@ pub(crate) mod routes;
 use jindou_core::{
     model::{
         channel_info::{Flag, kind},
-        id::{ChannelId, Name},
+        id::ChannelId,
     },
     request::{Failure, Reply, Request, Target},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use self::{chunked_update::Condition, flags::Flags};
+use self::{
+    chunked_update::{Condition, NewMembers},
+    flags::Flags,
+};
 use crate::{
     backend::ids::{check_chars, check_resolved, is_blank, require_type, without_blanks},
     json::{body, is_zero},
@@ -112,7 +115,7 @@ pub(crate) async fn create(api: &ApiState, req: &ApiRequest) -> ApiResult {
     if flags.closes() {
         check_resolved(&channel)?;
     }
-    let members = (body.reset == 1, without_blanks(&body.subscribers));
+    let members = NewMembers { uids: without_blanks(&body.subscribers), reset: body.reset == 1 };
     write(api, channel, flags, members, "创建或更新频道失败").await
 }
 
@@ -122,7 +125,7 @@ async fn write(
     api: &ApiState,
     channel: ChannelId,
     mut flags: Flags,
-    members: (bool, Vec<Name>),
+    members: NewMembers,
     error: &'static str,
 ) -> ApiResult {
     let failed = |failure| ApiError::from_failure(failure, error);
@@ -172,7 +175,7 @@ pub(crate) async fn info(api: &ApiState, req: &ApiRequest) -> ApiResult {
         return Ok(ok());
     }
     let reply =
-        chunked_update::write_channel(api, &channel, (false, Vec::new()), Condition::Any).await;
+        chunked_update::write_channel(api, &channel, NewMembers::default(), Condition::Any).await;
     write_result(&reply, error)
 }
 

@@ -129,7 +129,7 @@ async fn add_older(
         {
             let (first, last) = (query.after + 1, oldest - 1);
             let range = Selection::Range { first, last, count_max, from_start: false };
-            let (reply, _) = read_as(api, (uid, &query.channel), range, Some(deadline_ms)).await;
+            let (reply, _) = read_as(api, uid, &query.channel, range, Some(deadline_ms)).await;
             let Reply::Messages(older) = reply else { return };
             if older.is_empty() {
                 break;

@@ -260,7 +260,7 @@ async fn fetch_missing(
     loop {
         let first = position.read_to.saturating_add(1);
         let range = Selection::Range { first, last: u64::MAX, count_max, from_start: true };
-        let (reply, _) = read_as(api, (&reader.uid, channel), range, None).await;
+        let (reply, _) = read_as(api, &reader.uid, channel, range, None).await;
         let Reply::Messages(page) = reply else {
             return Err(ApiError::from_reply(&reply, RECENTS_ERROR));
         };

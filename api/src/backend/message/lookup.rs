@@ -88,7 +88,7 @@ pub(crate) async fn messages(api: &Messaging, req: &ApiRequest) -> ApiResult {
     let numbers = body.client_msg_nos.into_iter().filter(|number| !number.is_empty());
     let numbers = numbers.map(|number| MessageSelector::Newest(number.into()));
     let selectors = seqs.chain(ids).chain(numbers).collect();
-    let found = find(api, (uid, &channel), selectors).await?;
+    let found = find(api, uid, &channel, selectors).await?;
     let reader = api.peer_reader(uid);
     Ok(json_response(&FoundJson {
         start_message_seq: 0,
@@ -118,7 +118,7 @@ pub(crate) async fn message(api: &Messaging, req: &ApiRequest) -> ApiResult {
         (0, number) => MessageSelector::Newest(number.into()),
         (id, _) => MessageSelector::Id(id),
     };
-    one(api, (&body.login_uid, &channel), selectors).await
+    one(api, &body.login_uid, &channel, selectors).await
 }
 
 /// GET /message/byclientmsgno: the oldest message with that number.
@@ -140,13 +140,17 @@ pub(crate) async fn by_client_msg_no(api: &Messaging, req: &ApiRequest) -> ApiRe
     let uid = req.query.text("login_uid");
     api.settings.check_uid("login_uid", uid)?;
     let channel = stored_channel(uid, id, channel_kind);
-    one(api, (uid, &channel), MessageSelector::Oldest(number.into())).await
+    one(api, uid, &channel, MessageSelector::Oldest(number.into())).await
 }
 
-async fn one(api: &Messaging, view: (&str, &ChannelId), selectors: MessageSelector) -> ApiResult {
-    let (reader, channel) = view;
+async fn one(
+    api: &Messaging,
+    reader: &str,
+    channel: &ChannelId,
+    selectors: MessageSelector,
+) -> ApiResult {
     check_reader(api, reader, channel).await?;
-    let found = find(api, view, vec![selectors]).await?;
+    let found = find(api, reader, channel, vec![selectors]).await?;
     Ok(single(api, reader, found.first()))
 }
 
@@ -160,14 +164,15 @@ pub(super) fn single(api: &Messaging, reader: &str, found: Option<&SharedMessage
 /// requested again.
 pub(crate) async fn find(
     api: &Messaging,
-    view: (&str, &ChannelId),
+    reader: &str,
+    channel: &ChannelId,
     selectors: Vec<MessageSelector>,
 ) -> Result<Vec<SharedMessage>, ApiError> {
     let (mut messages, mut size) = (Vec::new(), 0);
     let mut rest = VecDeque::from(selectors);
     while !rest.is_empty() {
         let selectors = rest.iter().cloned().collect();
-        let (reply, _) = read_as(api, view, Selection::Find(selectors), None).await;
+        let (reply, _) = read_as(api, reader, channel, Selection::Find(selectors), None).await;
         let Reply::Found(found) = reply else {
             return Err(ApiError::from_reply(&reply, ""));
         };

@@ -13,7 +13,8 @@ use crate::state::Messaging;
 /// repeated.
 pub(crate) async fn read_as(
     api: &Messaging,
-    (reader, channel): (&str, &ChannelId),
+    reader: &str,
+    channel: &ChannelId,
     selection: Selection,
     deadline_ms: Option<u64>,
 ) -> (Reply, Visibility) {

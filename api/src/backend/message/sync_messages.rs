@@ -153,7 +153,7 @@ async fn oldest_of(
         let requests = window.iter().map(|(channel, seq)| async move {
             let range =
                 Selection::Range { first: **seq, last: u64::MAX, count_max, from_start: true };
-            ((*channel).clone(), read_as(api, (uid, channel), range, None).await.0)
+            ((*channel).clone(), read_as(api, uid, channel, range, None).await.0)
         });
         for (channel, reply) in join_all(requests).await {
             let Reply::Messages(messages) = reply else {

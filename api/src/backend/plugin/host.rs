@@ -253,8 +253,8 @@ fn finish(reply: PluginReply) -> ApiResult {
 
 /// Forwards any method on /plugins/:plugin/… to the plugin. The status in error bodies matches v2.
 pub(crate) async fn forward(api: &ApiState, req: &ApiRequest) -> HttpResponse {
-    let target = (req.params.text("plugin"), req.params.text("path"));
-    match try_forward(api, req, target).await {
+    let (plugin, path) = (req.params.text("plugin"), req.params.text("path"));
+    match try_forward(api, req, plugin, path).await {
         Ok(response) => response.unwrap_or_else(|| reject("plugin not found", 404)),
         Err(error) => error.into_response(),
     }
@@ -274,7 +274,8 @@ fn reject(msg: &'static str, status: u16) -> HttpResponse {
 pub(crate) async fn try_forward(
     api: &ApiState,
     req: &ApiRequest,
-    (plugin, path): (&str, &str),
+    plugin: &str,
+    path: &str,
 ) -> Result<Option<HttpResponse>, ApiError> {
     // A plugin may respond with messages.
     if !api.may_read_payloads(req) {

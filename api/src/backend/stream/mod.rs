@@ -424,7 +424,7 @@ async fn is_hidden(
         0 => MessageSelector::Newest(key.client_msg_no.clone()),
         id => MessageSelector::Id(id),
     };
-    let find_as = |reader| find(api, (reader, &key.channel), vec![selector.clone()]);
+    let find_as = |reader| find(api, reader, &key.channel, vec![selector.clone()]);
     Ok(match find_as(reader).await?.first() {
         Some(message) => message.is_tombstone() && head.extends(message),
         None => !find_as("").await?.is_empty(),

@@ -67,12 +67,12 @@ impl Chat {
     }
 
     pub(super) fn may_differ(&self, summary: &Summary) -> bool {
-        let is_listed = self.is_listed(summary.last_seq, summary.floor);
-        self.cursor.as_ref().is_none_or(|old| {
-            (old.seq, old.sync_stamp(), old.floor)
-                != (summary.last_seq, summary.sync_stamp(), self.floor(summary.floor))
-                || (old.read_to, old.is_listed) != (self.read_to(old), is_listed)
-                || !old.streams.is_empty()
-        })
+        let Some(old) = &self.cursor else { return true };
+        old.seq != summary.last_seq
+            || old.sync_stamp() != summary.sync_stamp()
+            || old.floor != self.floor(summary.floor)
+            || old.read_to != self.read_to(old)
+            || old.is_listed != self.is_listed(summary.last_seq, summary.floor)
+            || !old.streams.is_empty()
     }
 }

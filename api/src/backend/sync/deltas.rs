@@ -153,8 +153,9 @@ impl<'a> Response<'a> {
 
     pub(super) async fn finish(self, chats: Vec<(ChannelId, Chat)>, reset_count: u64) -> ApiResult {
         let (mut by_group, deadline_ms) = (BTreeMap::<_, Vec<_>>::new(), self.api.deadline_ms());
-        for chat in chats {
-            by_group.entry(self.api.node.raft_group_of(&chat.0.id)).or_default().push(chat);
+        for (channel, chat) in chats {
+            let raft_group = self.api.node.raft_group_of(&channel.id);
+            by_group.entry(raft_group).or_default().push((channel, chat));
         }
         let read = |(group, chats)| self.read_group(group, chats, reset_count, deadline_ms);
         stream::iter(by_group).map(Ok).try_for_each_concurrent(CONCURRENCY, read).await?;
@@ -242,10 +243,12 @@ impl<'a> Response<'a> {
             || has_more
             || !messages.is_empty()
             || chat.cursor.as_ref().map(visible) != Some(visible(&cursor));
-        let timestamp = match last_seq > cursor.floor {
-            true => timestamp,
-            false if is_candidate => chat.joined_at(),
-            false => 0,
+        let timestamp = if last_seq > cursor.floor {
+            timestamp
+        } else if is_candidate {
+            chat.joined_at()
+        } else {
+            0
         };
         let (messages, details): (Vec<_>, Vec<_>) = messages
             .into_iter()

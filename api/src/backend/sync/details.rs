@@ -42,7 +42,8 @@ impl<'a> MessageJson<'a> {
 /// The details of the first of these messages, up to half of the response's size limit.
 pub(crate) async fn fetch(
     api: &Messaging,
-    (reader, channel): (&str, &ChannelId),
+    reader: &str,
+    channel: &ChannelId,
     seqs: &[u64],
 ) -> Result<Vec<Details>, ApiError> {
     let (mut details, mut size) = (Vec::new(), 0);

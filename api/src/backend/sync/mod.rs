@@ -110,12 +110,15 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
         summarize_all(api, &uid, chats).await?
     };
     for ((id, chat), summary) in chats {
-        let is_listed = |it: &Summary| chat.is_listed(it.last_seq, it.floor);
+        let is_unlisted = |it: &Summary| !chat.is_listed(it.last_seq, it.floor);
+        if !chat.is_named && summary.as_ref().is_some_and(is_unlisted) {
+            continue;
+        }
         match summary {
-            _ if !chat.is_named && !summary.as_ref().is_none_or(is_listed) => {}
             None => response.push(&id, State::Unavailable),
             Some(summary) if summary.is_outsider => response.push(&id, State::Gone),
-            Some(summary) => differing.extend(chat.may_differ(&summary).then_some((id, chat))),
+            Some(summary) if chat.may_differ(&summary) => differing.push((id, chat)),
+            Some(_) => {}
         }
     }
     response.finish(differing, reset_count).await

@@ -27,12 +27,19 @@ pub(super) enum Condition {
     Disbanded,
 }
 
-/// Creates the channel if necessary, and adds members. With `reset`, all other members are removed
-/// afterwards.
+/// The members that a write adds to a channel.
+#[derive(Clone, Default)]
+pub(super) struct NewMembers {
+    pub(super) uids: Vec<Name>,
+    /// Whether all other members are removed afterwards.
+    pub(super) reset: bool,
+}
+
+/// Creates the channel if necessary, and adds members.
 pub(super) async fn write_channel(
     api: &ApiState,
     channel: &ChannelId,
-    (reset, members): (bool, Vec<Name>),
+    members: NewMembers,
     condition: Condition,
 ) -> Reply {
     if api.settings.pauses.admit_write().is_err() {
@@ -45,10 +52,10 @@ pub(super) async fn write_channel(
         reset,
         members,
     };
-    let result = if reset {
-        update.replace(members, request).await
+    let result = if members.reset {
+        update.replace(members.uids, request).await
     } else {
-        update.write_chunks(&members, |chunk| request(false, chunk)).await
+        update.write_chunks(&members.uids, |chunk| request(false, chunk)).await
     };
     result.map_or_else(Reply::Failed, |()| Reply::Done)
 }
@@ -57,7 +64,8 @@ pub(super) async fn write_channel(
 pub(super) async fn change_list(
     api: &ApiState,
     channel: &ChannelId,
-    (list, change): (List, ListChange),
+    list: List,
+    change: ListChange,
     uids: Vec<Name>,
 ) -> Reply {
     run(Update::new(api, channel, list), change, uids).await

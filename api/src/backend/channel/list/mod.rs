@@ -11,7 +11,10 @@ use jindou_core::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Flags, chunked_update::change_list};
+use super::{
+    Flags,
+    chunked_update::{NewMembers, change_list},
+};
 use crate::{
     backend::ids::{check_chars, is_blank, without_blanks},
     json::{RowId, body},
@@ -102,7 +105,7 @@ pub(crate) async fn subscriber_add(api: &ApiState, req: &ApiRequest) -> ApiResul
     if let Some(response) = dry_run_action(req) {
         return response;
     }
-    let members = (body.reset == 1, members);
+    let members = NewMembers { uids: members, reset: body.reset == 1 };
     super::write(api, channel, Flags::default(), members, "添加频道失败！").await
 }
 
@@ -213,7 +216,7 @@ async fn change(
     if let Some(response) = dry_run_action(req) {
         return response;
     }
-    write_result(&change_list(api, &channel, (list, change), uids).await, storage_error)
+    write_result(&change_list(api, &channel, list, change, uids).await, storage_error)
 }
 
 #[derive(Serialize, JsonSchema)]

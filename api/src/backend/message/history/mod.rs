@@ -103,14 +103,15 @@ impl Page {
     async fn details(
         &mut self,
         api: &Messaging,
-        view: (&str, &ChannelId),
+        reader: &str,
+        channel: &ChannelId,
         from_start: bool,
     ) -> Result<Vec<Details>, ApiError> {
         if !from_start {
             self.messages.reverse();
         }
         let seqs = Vec::from_iter(self.messages.iter().map(|message| message.seq));
-        let mut details = details::fetch(api, view, &seqs).await?;
+        let mut details = details::fetch(api, reader, channel, &seqs).await?;
         self.is_truncated |= details.len() < seqs.len();
         self.messages.truncate(details.len());
         if !from_start {
@@ -174,13 +175,13 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
     // An empty page still reports the floor.
     let window = window.unwrap_or(Window { first: 1, last: 1, count_max: 0, from_start: true });
     let window = Window { count_max: api.client_cap(window.count_max, PAGE_COUNT_MAX), ..window };
-    let mut page = page(api, (uid, &channel), window).await?;
+    let mut page = page(api, uid, &channel, window).await?;
     if api.is_client() {
         page.shorten(api.response_size_max(), window.from_start);
     }
     let details = match body.details {
         0 => Vec::new(),
-        _ => Box::pin(page.details(api, (uid, &channel), window.from_start)).await?,
+        _ => Box::pin(page.details(api, uid, &channel, window.from_start)).await?,
     };
     let Page { messages, floor, is_truncated } = page;
     let streams = MessageRenderer::load(api, &messages).await?.for_reader(api, uid);
@@ -211,8 +212,14 @@ pub(crate) async fn sync(api: &Messaging, req: &ApiRequest) -> ApiResult {
 }
 
 /// Reads a window of a channel for a reader.
-async fn page(api: &Messaging, view: (&str, &ChannelId), window: Window) -> Result<Page, ApiError> {
-    let (found, Visibility { floor, needs_reader }) = messages(api, view, window).await?;
+async fn page(
+    api: &Messaging,
+    reader: &str,
+    channel: &ChannelId,
+    window: Window,
+) -> Result<Page, ApiError> {
+    let (found, Visibility { floor, needs_reader }) =
+        messages(api, reader, channel, window).await?;
     let may_be_truncated = || {
         // The limit counted the stored payloads of hidden and expired messages.
         let has_shrunk = |message: &SharedMessage| {
@@ -227,14 +234,14 @@ async fn page(api: &Messaging, view: (&str, &ChannelId), window: Window) -> Resu
             let is_short = first.seq > window.first.max(floor.saturating_add(1));
             if is_short && may_have_gaps(api) {
                 let rest = Window { last: first.seq - 1, count_max: 1, ..window };
-                may_be_truncated() && !messages(api, view, rest).await?.0.is_empty()
+                may_be_truncated() && !messages(api, reader, channel, rest).await?.0.is_empty()
             } else {
                 is_short
             }
         }
         (_, Some(last)) if last.seq < window.last && may_be_truncated() => {
             let rest = Window { first: last.seq + 1, count_max: 1, ..window };
-            !messages(api, view, rest).await?.0.is_empty()
+            !messages(api, reader, channel, rest).await?.0.is_empty()
         }
         _ => false,
     };
@@ -243,11 +250,20 @@ async fn page(api: &Messaging, view: (&str, &ChannelId), window: Window) -> Resu
 
 async fn messages(
     api: &Messaging,
-    view: (&str, &ChannelId),
+    reader: &str,
+    channel: &ChannelId,
     window: Window,
 ) -> Result<(Vec<SharedMessage>, Visibility), ApiError> {
     let Window { first, last, count_max, from_start } = window;
-    match read_as(api, view, Selection::Range { first, last, count_max, from_start }, None).await {
+    match read_as(
+        api,
+        reader,
+        channel,
+        Selection::Range { first, last, count_max, from_start },
+        None,
+    )
+    .await
+    {
         (Reply::Messages(messages), visibility) => Ok((messages, visibility)),
         (reply, _) => Err(ApiError::from_reply(&reply, "")),
     }
@@ -315,7 +331,7 @@ pub(crate) async fn last_message(api: &Messaging, req: &ApiRequest) -> ApiResult
     let newest = Window { first: 1, last: u64::MAX, count_max: 1, from_start: false };
     let reader = req.query.text("login_uid");
     check_reader(api, reader, &channel).await?;
-    let (found, _) = messages(api, (reader, &channel), newest).await?;
+    let (found, _) = messages(api, reader, &channel, newest).await?;
     Ok(lookup::single(api, reader, found.last()))
 }
 

@@ -94,7 +94,10 @@ impl Recipient<'_> {
             return Some(answer(s::HIDDEN));
         }
         let deleted_to = self.conversation.map_or(0, |row| row.deleted_to);
-        Some(answer(s::CHAT_DELETED).with([self.reached(s::DELETED_TO, deleted_to)?]))
+        if let Some(deletion) = self.reached(s::DELETED_TO, deleted_to) {
+            return Some(answer(s::CHAT_DELETED).with([deletion]));
+        }
+        None
     }
 
     /// `None` if unknown: joining, clearing and deleting move positions without a read.

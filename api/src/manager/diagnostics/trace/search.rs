@@ -231,10 +231,12 @@ impl Search {
             }
             let oldest = first_from(api, channel, 1).await?;
             let oldest_ms = oldest.map(|message| message.timestamp.saturating_mul(1000));
-            if oldest_ms
-                .zip(self.earliest_ms())
-                .is_none_or(|(oldest, earliest)| earliest < oldest + 1000)
-            {
+            let may_have_lost_match = match (oldest_ms, self.earliest_ms()) {
+                // Timestamps have one-second resolution.
+                (Some(oldest_ms), Some(earliest_ms)) => earliest_ms < oldest_ms + 1000,
+                (None, _) | (_, None) => true,
+            };
+            if may_have_lost_match {
                 trimmed.push(Trimmed { channel: channel.clone(), floor: state.floor, oldest_ms });
             }
         }
@@ -249,10 +251,12 @@ impl Search {
 
     /// The sentence for a search without results.
     fn absence(&self, trimmed: &[Trimmed], is_complete: bool) -> Answer {
+        if !is_complete {
+            return Answer::new(Outcome::Unknown, say(s::SEARCH_INCOMPLETE, []));
+        }
         let of_id = self.filter.id.map(|id| message_time_ms(id) + ID_AGE_MAX_MS);
         let wanted_ms = of_id.or(self.time.map(|time| time * 1000));
         let (outcome, template) = match trimmed {
-            _ if !is_complete => (Outcome::Unknown, s::SEARCH_INCOMPLETE),
             [Trimmed { oldest_ms: None, .. }] => (Outcome::Trimmed, s::ALL_TRIMMED),
             [Trimmed { oldest_ms: Some(oldest_ms), .. }]
                 if wanted_ms.is_some_and(|ms| ms < *oldest_ms) =>
