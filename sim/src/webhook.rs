@@ -37,12 +37,8 @@ impl WebhookReceiver {
                 let events = uids.iter().map(|uid| Offline { uid: uid.to_string(), id, at });
                 self.offline.borrow_mut().extend(events);
                 if &*message.channel.id == CHANGES_CHANNEL {
-                    let seen = Sighting::new(
-                        Source::OfflineEvent,
-                        (at, at),
-                        message.seq,
-                        &message.payload,
-                    );
+                    let seen =
+                        Sighting::new(Source::OfflineEvent, at, at, message.seq, &message.payload);
                     self.sightings.borrow_mut().extend(seen);
                 }
             }

@@ -128,7 +128,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
 fn check(nodes: [NodeStorage; 2], wals: [Option<(Wal, File)>; 2], tail_size_max: usize) {
     let builder = Builder { nodes, built: AtomicU16::new(0), tail_size_max };
     Runtime::new(1).block_on(async move {
-        WALS.set(wals.map(|wal| wal.map(|wal| WalWriter::new(wal).unwrap())));
+        WALS.set(wals.map(|wal| wal.map(|(wal, file)| WalWriter::new(wal, file).unwrap())));
         Suite::test_all(builder).await.expect("the suite passes");
     });
 }

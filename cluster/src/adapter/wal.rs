@@ -42,7 +42,7 @@ pub(crate) struct WalWriter {
 
 impl WalWriter {
     /// Must be called on a shard thread that uses `io_uring`.
-    pub(crate) fn new((wal, file): (Wal, std::fs::File)) -> io::Result<Rc<Self>> {
+    pub(crate) fn new(wal: Wal, file: std::fs::File) -> io::Result<Rc<Self>> {
         let (start, mut started) = TypeConfig::watch_channel(());
         let writer = Rc::new(Self {
             wal: RefCell::new(wal),
@@ -190,7 +190,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = open(&dir, Arc::new(|error| panic!("{error}")));
         Runtime::new(1).block_on(async {
-            let writer = WalWriter::new(log.take_wal().unwrap()).unwrap();
+            let (wal, file) = log.take_wal().unwrap();
+            let writer = WalWriter::new(wal, file).unwrap();
             let mut responses = Vec::new();
             for index in 1..=20 {
                 responses.push(append(&writer, index).await);
@@ -211,7 +212,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = open(&dir, Arc::new(|error| panic!("{error}")));
         Runtime::new(1).block_on(async {
-            let writer = WalWriter::new(log.take_wal().unwrap()).unwrap();
+            let (wal, file) = log.take_wal().unwrap();
+            let writer = WalWriter::new(wal, file).unwrap();
             let before = log.write_count();
             let responses =
                 [append(&writer, 1).await, append(&writer, 2).await, append(&writer, 3).await];
@@ -231,7 +233,7 @@ mod tests {
         Runtime::new(1).block_on(async {
             let (wal, _) = log.take_wal().unwrap();
             let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
-            let writer = WalWriter::new((wal, full)).unwrap();
+            let writer = WalWriter::new(wal, full).unwrap();
             let responses = [append(&writer, 1).await, append(&writer, 2).await];
             for response in responses.into_iter().chain([append(&writer, 3).await]) {
                 assert!(matches!(response.await.unwrap(), Err(StorageError::Poisoned { .. })));
@@ -248,7 +250,8 @@ mod tests {
         let options = LogOptions { wal_count: 5, ..LogOptions::new(dir.path().join("log")) };
         let log = Arc::new(DiskLog::open(&options, Arc::new(|error| panic!("{error}"))).unwrap());
         Runtime::new(1).block_on(async {
-            let writer = WalWriter::new(log.take_wal().unwrap()).unwrap();
+            let (wal, file) = log.take_wal().unwrap();
+            let writer = WalWriter::new(wal, file).unwrap();
             let (sender, queue) = completions(ShardId(0), Arc::new(|| {}));
             let state = Arc::new(MemoryState::new());
             let client = StorageClient::new(1, log.clone(), state, sender, Some(writer.clone()));

@@ -201,7 +201,12 @@ impl Groups {
         }
         .validate()?;
         let (log, state) = (setup.log.clone(), setup.state.clone());
-        let wal = setup.wal.take().map(WalWriter::new).transpose().map_err(GroupsError::Wal)?;
+        let wal = setup
+            .wal
+            .take()
+            .map(|(wal, file)| WalWriter::new(wal, file))
+            .transpose()
+            .map_err(GroupsError::Wal)?;
         let storage = StorageClient::new(setup.node.0, log, state, setup.completions.clone(), wal);
         let promise = Duration::from_millis(setup.options.promise_ms);
         let lease = Duration::from_millis(setup.options.lease_ms);

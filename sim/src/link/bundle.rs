@@ -77,7 +77,8 @@ impl Links {
     /// Creates the links of a shard in the current process.
     pub fn new(
         network: &Network,
-        (node, shard): (NodeId, ShardId),
+        node: NodeId,
+        shard: ShardId,
         incarnation: u64,
         gate: Option<Rc<Gate>>,
         inbound: Rc<dyn Inbound>,

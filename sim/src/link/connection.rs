@@ -193,7 +193,7 @@ impl Link {
             && let Some(frame) = output.pop()
         {
             let duration_ns = frame.size() as u64 * 1_000_000_000 / bandwidth;
-            pipe.sent_ns.set(network.fabric.reserve((from.node, to.node), now_ns, duration_ns));
+            pipe.sent_ns.set(network.fabric.reserve(from.node, to.node, now_ns, duration_ns));
             self.transmit(is_forward, frame, pipe.sent_ns.get());
         }
         if !output.is_empty() {

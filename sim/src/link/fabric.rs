@@ -68,7 +68,7 @@ impl Fabric {
     }
 
     /// Reserves one direction for a transmission, after those reserved before. Returns when it ends.
-    pub fn reserve(&self, (from, to): (NodeId, NodeId), now_ns: u64, duration_ns: u64) -> u64 {
+    pub fn reserve(&self, from: NodeId, to: NodeId, now_ns: u64, duration_ns: u64) -> u64 {
         let mut all = self.busy_ns.borrow_mut();
         let busy_ns = all.entry((from, to)).or_default();
         *busy_ns = now_ns.max(*busy_ns) + duration_ns;

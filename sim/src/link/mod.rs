@@ -102,7 +102,7 @@ impl Network {
     }
 
     /// Makes the current process reachable at this address.
-    pub fn open(&self, address: &str, (node, incarnation): (NodeId, u64), links: &[Links]) {
+    pub fn open(&self, address: &str, node: NodeId, incarnation: u64, links: &[Links]) {
         let process = Executor::current().process();
         let shards = links.iter().map(|links| Rc::downgrade(&links.0)).collect();
         let host = Host { node, process, incarnation, shards };

@@ -89,8 +89,13 @@ impl Host for SimHost {
 
     fn listen(&self) -> Result<(), HostError> {
         if !self.listener.is_open.replace(true) {
-            let host = (self.common.settings.node, self.common.incarnation);
-            self.listener.network.open(&self.listener.address, host, &self.all_links.borrow());
+            let (node, incarnation) = (self.common.settings.node, self.common.incarnation);
+            self.listener.network.open(
+                &self.listener.address,
+                node,
+                incarnation,
+                &self.all_links.borrow(),
+            );
         }
         Ok(())
     }

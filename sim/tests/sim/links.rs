@@ -78,14 +78,21 @@ impl Pair {
                     let start = |shard| {
                         let (states, numbers) = (RefCell::default(), Rc::clone(&numbers));
                         let recorder = Rc::new(Recorder { shard, states, numbers });
-                        let at = (NodeId(node), ShardId(shard));
-                        (Links::new(&network, at, node * 100, None, recorder.clone()), recorder)
+                        let links = Links::new(
+                            &network,
+                            NodeId(node),
+                            ShardId(shard),
+                            node * 100,
+                            None,
+                            recorder.clone(),
+                        );
+                        (links, recorder)
                     };
                     let all: Vec<_> = (0..shard_count).map(start).collect();
                     let links: Vec<_> = all.iter().map(|(links, _)| links.clone()).collect();
                     let other = format!("h{}", 3 - node);
                     links.iter().for_each(|l| l.set_peer(NodeId(3 - node), vec![other.clone()]));
-                    network.open(&format!("h{node}"), (NodeId(node), node * 100), &links);
+                    network.open(&format!("h{node}"), NodeId(node), node * 100, &links);
                     all
                 })
             };

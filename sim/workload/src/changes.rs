@@ -71,8 +71,7 @@ async fn watch(workload: &Rc<Workload>) {
                 Some(Event::Recv {
                     message: Stored { seq: seq @ 1.., payload, .. }, at, ..
                 }) if !received.insert(seq) => {
-                    let seen =
-                        Sighting::new(Source::Retransmission, (at, at), seq.into(), &payload);
+                    let seen = Sighting::new(Source::Retransmission, at, at, seq.into(), &payload);
                     workload.record(|h| h.changes.sightings.extend(seen));
                 }
                 Some(Event::Closed) => break,
@@ -221,7 +220,7 @@ impl Editor {
             let seq = seq.as_u64().unwrap_or_else(|| decimal(seq));
             let payload = BASE64_STANDARD.decode(message["payload"].as_str().expect("a payload"));
             let seen =
-                Sighting::new(source, (start, self.workload.now()), seq, &payload.expect("base64"));
+                Sighting::new(source, start, self.workload.now(), seq, &payload.expect("base64"));
             self.workload.record(|h| h.changes.sightings.extend(seen));
         }
     }

@@ -43,13 +43,14 @@ pub(super) struct MessageQuery<'a> {
 pub(super) fn channel_page(
     page: &PageRequest<'_>,
     channel: &ChannelId,
-    (first, last): (u64, u64),
+    first: u64,
+    last: u64,
     query: &MessageQuery<'_>,
     mut budget: PageBudget,
 ) -> Result<ScanPage> {
     let empty = ScanPage { rows: ScanRows::Messages(Vec::new()), next: None };
     if query.filter.id.is_some() {
-        let mut search = Search::new(page, (i64::MIN, i64::MAX), query, 1)?;
+        let mut search = Search::new(page, i64::MIN, i64::MAX, query, 1)?;
         search.channel(channel, None)?;
         search.found.retain(|message| (first..=last).contains(&message.seq));
         return Ok(ScanPage { rows: ScanRows::Messages(search.found), next: None });
@@ -90,11 +91,12 @@ pub(super) fn channel_page(
 /// The top messages with `above < id < below` among those this page examines, across channels.
 pub(super) fn page(
     page: &PageRequest<'_>,
-    between: (i64, i64),
+    above: i64,
+    below: i64,
     query: &MessageQuery<'_>,
     count_max: usize,
 ) -> Result<ScanPage> {
-    let mut search = Search::new(page, between, query, count_max)?;
+    let mut search = Search::new(page, above, below, query, count_max)?;
     let raft_group = page.raft_group.0.to_be_bytes();
     let next = match page.cursor(&raft_group)? {
         Some(after) => {
@@ -127,7 +129,8 @@ struct Search<'a> {
 impl<'a> Search<'a> {
     fn new(
         page: &'a PageRequest<'a>,
-        (above, below): (i64, i64),
+        above: i64,
+        below: i64,
         query: &'a MessageQuery<'a>,
         count_max: usize,
     ) -> Result<Self> {

@@ -120,11 +120,11 @@ pub(crate) fn page(source: &dyn RowSource, scan: &Scan) -> Result<ScanPage> {
         ScanQuery::Conversations { skip } => conversations::page(&request, *skip, budget),
         ScanQuery::ChannelMessages { channel, first, last, newest_first, filter } => {
             let query = messages::MessageQuery { newest_first: *newest_first, filter };
-            messages::channel_page(&request, channel, (*first, *last), &query, budget)
+            messages::channel_page(&request, channel, *first, *last, &query, budget)
         }
         ScanQuery::Messages { above, below, newest_first, filter } => {
             let query = messages::MessageQuery { newest_first: *newest_first, filter };
-            messages::page(&request, (*above, *below), &query, scan.count_max.max(1))
+            messages::page(&request, *above, *below, &query, scan.count_max.max(1))
         }
     }
 }

@@ -51,7 +51,7 @@ impl Source {
 
 impl Sighting {
     /// Returns `None` for a tombstone.
-    pub fn new(source: Source, (at, end): (u64, u64), seq: u64, payload: &[u8]) -> Option<Self> {
+    pub fn new(source: Source, at: u64, end: u64, seq: u64, payload: &[u8]) -> Option<Self> {
         Some(Self { source, at, end, seq, text: text_of(payload)? })
     }
 

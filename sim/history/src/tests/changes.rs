@@ -127,7 +127,7 @@ fn excess_trim_and_late_expiry_are_detected() {
 
 fn sighting(source: Source, ms: u64, seq: u64, text: &str) -> Sighting {
     let at = ms * 1_000_000;
-    Sighting::new(source, (at, at), seq, text.as_bytes()).unwrap()
+    Sighting::new(source, at, at, seq, text.as_bytes()).unwrap()
 }
 
 #[test]

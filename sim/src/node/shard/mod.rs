@@ -109,8 +109,9 @@ impl ShardThread {
             groups: RefCell::default(),
             control: RefCell::default(),
         });
-        let (at, gate) = ((settings.node, id), Some(common.gate.clone()));
-        let links = Links::new(network, at, common.incarnation, gate, inbound.clone());
+        let gate = Some(common.gate.clone());
+        let links =
+            Links::new(network, settings.node, id, common.incarnation, gate, inbound.clone());
         let signal = mailbox.notify.clone();
         let (sender, completed) = completions(id, Arc::new(move || signal.notify()));
         let (sink, format, cluster) = (mailbox.clone(), common.format, common.gate.common.clone());

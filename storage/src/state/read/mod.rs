@@ -78,8 +78,9 @@ impl Reader {
             Read::User(uid) => self.user(raft_group, uid).map(Rows::User),
             Read::Users(uids) => self.users(raft_group, uids).map(Rows::Users),
             Read::Messages { channel, first, last, count_max, from_start } => {
-                let (range, mut budget) = ((*first, *last), SizeBudget::new(MESSAGES_SIZE_MAX));
-                let found = store.page(channel, range, *count_max, *from_start, &mut budget);
+                let mut budget = SizeBudget::new(MESSAGES_SIZE_MAX);
+                let found =
+                    store.page(channel, *first, *last, *count_max, *from_start, &mut budget);
                 found.map(|mut messages| {
                     if !from_start {
                         messages.reverse();

@@ -24,7 +24,8 @@ impl HistoryStore<'_> {
     pub(super) fn page(
         &self,
         channel: &ChannelId,
-        (first, last): (u64, u64),
+        first: u64,
+        last: u64,
         count_max: usize,
         from_start: bool,
         budget: &mut SizeBudget,
@@ -105,8 +106,8 @@ impl HistoryStore<'_> {
                 return Ok((last_seq, Vec::from_iter(fits.then_some(last))));
             }
         }
-        let range = (after.saturating_add(1), u64::MAX);
-        let recents = self.page(channel, range, count_max, false, budget)?;
+        let first = after.saturating_add(1);
+        let recents = self.page(channel, first, u64::MAX, count_max, false, budget)?;
         let last_seq = recents.first().map_or_else(seek_last_seq, |newest| Ok(newest.seq))?;
         Ok((last_seq, recents))
     }
