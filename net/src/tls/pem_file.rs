@@ -3,7 +3,6 @@
 use std::fmt;
 
 use der::{Reader as _, SliceReader};
-use jindou_core::util::text_file;
 use rustls::{
     Error, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject},
@@ -68,7 +67,7 @@ impl PemFile<'_> {
 
     /// `command` is the `openssl` subcommand that converts the expected item from DER.
     fn blocks(self, command: &str) -> Result<Vec<Block>, TlsError> {
-        let blocks = pem_text::blocks(&text_file::decode_lossy(self.bytes))
+        let blocks = pem_text::blocks(self.bytes)
             .ok_or_else(|| unusable(self, "BEGIN line has no matching END line".to_owned()))?;
         match self.bytes {
             _ if !blocks.is_empty() => Ok(blocks),

@@ -22,9 +22,10 @@ impl Block {
 
 /// Finds the blocks, ignoring line breaks, indentation, `#` comments and surrounding text. Returns
 /// `None` if a block is truncated.
-pub(super) fn blocks(text: &str) -> Option<Vec<Block>> {
-    // PEM is ASCII. Pasted text has invisible characters, and concatenated files have byte order marks.
-    let text: String = text.chars().filter(|c| c.is_ascii() && *c != '\0').collect();
+pub(super) fn blocks(bytes: &[u8]) -> Option<Vec<Block>> {
+    // PEM is ASCII, so this removes byte order marks and also decodes UTF-16.
+    let ascii = bytes.iter().copied().filter(|byte| matches!(byte, 1..=127));
+    let text: String = ascii.map(char::from).collect();
     let lines = text.split(['\r', '\n']).filter(|line| !line.trim_start().starts_with('#'));
     // JSON strings and environment files escape line breaks.
     let text = lines.collect::<Vec<_>>().join("\n").replace("\\n", "\n").replace("\\r", "\n");

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use jindou_core::util::text_file;
 use rusty_s3::{Bucket, UrlStyle};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
 
@@ -108,7 +107,7 @@ pub(super) fn tls(config: &S3Config, env: Environment<'_>) -> Result<TlsConfig, 
     if let Some(path) = setting(&config.ca_file, &["AWS_CA_BUNDLE"], env) {
         let invalid = |reason: String| Error::Config(format!("S3 CA file {path}: {reason}"));
         let pem = fs::read(&path).map_err(|error| invalid(error.to_string()))?;
-        for item in parse_pem(text_file::decode_lossy(&pem).as_bytes()) {
+        for item in parse_pem(&pem) {
             if let PemItem::Certificate(root) = item.map_err(|_| invalid("invalid PEM".into()))? {
                 roots.push(root);
             }
