@@ -15,7 +15,7 @@ use super::{
 use crate::{
     model::{
         channel_info::List,
-        id::{ChannelId, Name, RaftGroupId},
+        id::{ChannelId, ConnId, Name, RaftGroupId},
         message::SharedMessage,
         webhook_event::webhook_flag,
     },
@@ -74,13 +74,7 @@ impl Shard {
             Task::SyncCommand(command) => {
                 self.changes.sync_commands.send(ctx, &mut self.cache, &mut self.delivery, command);
             }
-            Task::NotifyMember { uid, channel } => {
-                let users = self.presence.users_of(ctx.raft_group_of(&uid));
-                // A new leader may not know the user's sessions yet.
-                if users.is_some_and(|it| !it.is_open() || !it.sessions_of(&uid).is_empty()) {
-                    notify_member(ctx, &mut self.cache, &mut self.delivery, uid, &channel);
-                }
-            }
+            Task::NotifyMember { uid, channel } => self.notify_if_online(uid, &channel),
             Task::CommandDelivered { base, seq } => {
                 self.send_gate.cursors.on_delivered(
                     ctx,
@@ -119,13 +113,7 @@ impl Shard {
                 self.delivery.mark_missed(ctx, at, conns, raft_groups)
             }
             Task::PresenceReady { raft_group } => self.delivery.release_held(raft_group),
-            Task::Unacknowledged { uid, mut messages, lost } => {
-                if let Some(conn) = lost {
-                    messages.extend(self.delivery.unwritten(conn).cloned());
-                    self.sessions.departed.deduplicate(conn, &mut messages);
-                }
-                webhook::on_unacked(ctx, &uid, messages, lost.is_some());
-            }
+            Task::Unacknowledged { uid, messages, lost } => self.on_unacked(&uid, messages, lost),
             Task::Room(task) => self.on_room_task(*task),
             Task::Status(change) => webhook::on_status(ctx, &mut self.replicas, *change),
             Task::LogConnection { uid, connection } => {
@@ -146,6 +134,23 @@ impl Shard {
                 self.webhook.on_dispatched(ctx, sources!(self), key, is_offline);
             }
         }
+    }
+
+    fn notify_if_online(&mut self, uid: Name, channel: &ChannelId) {
+        let users = self.presence.users_of(self.ctx.raft_group_of(&uid));
+        // A new leader may not know the user's sessions yet.
+        if users.is_some_and(|it| !it.is_open() || !it.sessions_of(&uid).is_empty()) {
+            notify_member(&mut self.ctx, &mut self.cache, &mut self.delivery, uid, channel);
+        }
+    }
+
+    /// Reports unacknowledged messages as offline, with those still queued for a `lost` connection.
+    fn on_unacked(&mut self, uid: &Name, mut messages: Vec<SharedMessage>, lost: Option<ConnId>) {
+        if let Some(conn) = lost {
+            messages.extend(self.delivery.unwritten(conn).cloned());
+            self.sessions.departed.deduplicate(conn, &mut messages);
+        }
+        webhook::on_unacked(&mut self.ctx, uid, messages, lost.is_some());
     }
 
     fn deliver_unstored(
