@@ -169,7 +169,7 @@ impl HttpTransport {
             200 => return Ok(body.into()),
             401 => "requires its manager token (managerToken): use --token or WK_MANAGERTOKEN",
             403 => &format!("allows backups only by local operators: {}", operator::REMEDY),
-            404 => "does not support backups: upgrade all nodes",
+            404 => "is not the HTTP API of a Jindou node",
             status => {
                 let error: Value = serde_json::from_slice(&body).unwrap_or_default();
                 return Err(Unavailable(match error.get("msg").and_then(Value::as_str) {

@@ -37,8 +37,7 @@ type Event = (usize, Result<String, String>);
 /// A message between coordinator and agent.
 #[derive(Serialize, Deserialize)]
 enum ControlMessage {
-    /// Up to 0.4.0 this was the command line. Its encoding and that of `Failed` never change, so
-    /// that any two releases can report a mismatch.
+    /// Its encoding and that of `Failed` never change, so that any two releases can report a mismatch.
     #[serde(rename = "Begin")]
     Version(Vec<String>),
     Failed(String),

@@ -29,13 +29,6 @@ pub fn decode(file: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
     }
 }
 
-/// Like [`decode`], but replaces what is malformed. It is for formats whose other readers ignore the
-/// encoding of comments, such as PEM.
-pub fn decode_lossy(file: &[u8]) -> Cow<'_, str> {
-    let (text, _, _) = encoding_rs::UTF_8.decode(file);
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,7 +23,8 @@ impl Block {
 /// Finds the blocks, ignoring line breaks, indentation, `#` comments and surrounding text. Returns
 /// `None` if a block is truncated.
 pub(super) fn blocks(bytes: &[u8]) -> Option<Vec<Block>> {
-    // PEM is ASCII, so this removes byte order marks and also decodes UTF-16.
+    // PEM is ASCII, and a chain is often concatenated from files in different encodings, which no
+    // decoder reads. Dropping all other bytes reads each of them.
     let ascii = bytes.iter().copied().filter(|byte| matches!(byte, 1..=127));
     let text: String = ascii.map(char::from).collect();
     let lines = text.split(['\r', '\n']).filter(|line| !line.trim_start().starts_with('#'));

@@ -74,9 +74,10 @@ fn reads_common_pem_layouts() {
         ),
         text.replace(" CERTIFICATE", " TRUSTED CERTIFICATE"),
     ];
-    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let utf16 = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
     let gbk_comment = [b"friendlyName: \xb1\xbf\n", text.as_bytes()].concat();
-    let encodings = [utf16(&text), utf16(&format!("\u{feff}{text}")), gbk_comment];
+    let concatenated = [utf16(&format!("\u{feff}{CERTIFICATE}")), KEY.into()].concat();
+    let encodings = [utf16(&text), utf16(&format!("\u{feff}{text}")), gbk_comment, concatenated];
     for bytes in breaks.into_iter().chain(others).map(String::into_bytes).chain(encodings) {
         assert_eq!(file(&bytes).certificates().unwrap(), file(CERTIFICATE).certificates().unwrap());
         assert_eq!(file(&bytes).private_key().unwrap(), file(KEY).private_key().unwrap());

@@ -21,7 +21,6 @@ use std::{
 use anstream::eprintln;
 use anyhow::Context as _;
 use clap::Parser as _;
-use jindou_core::util::text_file;
 use nix::unistd::geteuid;
 
 use self::{
@@ -255,27 +254,24 @@ fn read_unit() -> Result<Option<Unit>, Unreadable> {
         let entries = entries.filter(|entry| entry.path().extension() == Some("conf".as_ref()));
         drop_ins.extend(entries.map(|entry| (entry.file_name(), entry.path())));
     }
+    // systemd does not decode these files, so a byte order mark must reach the parser.
+    let read = |path: PathBuf| match fs::read(&path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(source) => Err(Unreadable { path, source }),
+    };
     let mut unit = Unit::default();
     for path in std::iter::once(path).chain(drop_ins.into_values()) {
-        let text = read_unit_file(&path).map_err(|source| Unreadable { path, source })?;
-        unit.apply(&text);
+        unit.apply(&read(path)?);
     }
     for name in unit.environment_files.clone() {
         let optional = name.strip_prefix('-');
         let path = optional.unwrap_or(&name);
-        match fs::read(path) {
-            // Not `text_file::decode`: systemd passes these bytes to the node as they are, so a
-            // byte order mark must reach `apply_environment`, which reports the line that it spoils.
-            Ok(bytes) => unit.apply_environment(path, &String::from_utf8_lossy(&bytes)),
-            Err(error) if optional.is_some() && error.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => return Err(Unreadable { path: path.into(), source }),
+        match read(path.into()) {
+            Err(error) if optional.is_some() && error.source.kind() == io::ErrorKind::NotFound => {}
+            text => unit.apply_environment(path, &text?),
         }
     }
     Ok(Some(unit))
-}
-
-fn read_unit_file(path: &Path) -> io::Result<String> {
-    Ok(text_file::decode_lossy(&fs::read(path)?).into_owned())
 }
 
 /// Whether two paths, which need not exist, name the same file.
