@@ -254,7 +254,9 @@ impl<'a> Table<'a> {
         let send_count: f64 = counts.sum();
         if send_count > 0.0 && !is_search && self.rows.iter().all(|row| row.figure != "failed") {
             let (send_count, total) = (number(send_count), runs.len());
-            notes.push(format!("- {name}: {send_count} sends failed in {total} runs."));
+            notes.push(format!(
+                "- {name}: {send_count} sends were rejected or not acknowledged in {total} runs."
+            ));
         }
         if is_search
             && let (_, Some(missed)) = Search::new(self.results, name).bracket()

@@ -150,7 +150,8 @@ fn failed_sends_are_noted_unless_a_row_shows_them() {
     let results = results(&rounds("Jindou", "failed", &[0.0, 2.0, 5.0]));
     let page = |template| render(template, &results).unwrap();
     assert!(
-        page("{{table T\nw us median | CPU\n}}").ends_with("- Jindou: 7 sends failed in 3 runs.")
+        page("{{table T\nw us median | CPU\n}}")
+            .ends_with("- Jindou: 7 sends were rejected or not acknowledged in 3 runs.")
     );
     assert!(page("{{table T\nw failed median | Failed\n}}").ends_with("| Failed | 2 |"));
 }
