@@ -49,6 +49,7 @@ requests! {
         },
     }
     Overload {} => {
+        format: format::NODE_LOCAL,
         size: 0,
         adds_data: false,
         serve: |shard, Incoming { caller, .. }| {

@@ -46,6 +46,7 @@ use crate::{
         row::Read,
     },
     peer::envelope::{JwtLogin, Login, RemoteLookup, ShardRequest, ShardResponse},
+    release::format,
     request::{Failure, Reply, Request, RequestToken, Target},
 };
 
@@ -98,7 +99,9 @@ impl Shard {
             let reply = self.system_accounts.check(ctx, &uid);
             return ctx.reply_local(token, reply);
         }
-        if request.format() > ctx.peer_format() {
+        let required = request.format();
+        let stays_on_node = required == format::NODE_LOCAL && matches!(to, Target::Shard(_));
+        if required > ctx.peer_format() && !stays_on_node {
             return ctx.reply_local(token, Reply::Failed(Failure::Unsupported));
         }
         if let Request::Authenticate(credentials) = request {
