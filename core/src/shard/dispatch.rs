@@ -5,11 +5,10 @@ use super::{
     changes::notifications::notify_member,
     channel::Authorizer,
     ops,
-    replica::PendingDelivery,
     rooms::{Parts, RoomMessage},
     routing::{Caller, Incoming},
     sources, system_accounts,
-    task::{Completion, FanOut, RoomTask, SessionUpdates, Task},
+    task::{Completion, FanOut, PendingDelivery, RoomTask, SessionUpdates, Task},
     webhook::{self, EventKey, Sources},
 };
 use crate::{

@@ -29,11 +29,11 @@
 use super::{
     METADATA_GROUP, Shard,
     context::Context,
-    replica::{DeliveryGap, PendingDelivery, RetainedMessage},
+    replica::{DeliveryGap, RetainedMessage},
     routing::shards_of,
     session::Sessions,
     sources, system_accounts,
-    task::Completion,
+    task::{Completion, PendingDelivery},
     webhook::Sources,
 };
 use crate::{

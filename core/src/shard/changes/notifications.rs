@@ -20,8 +20,7 @@ use crate::{
         cache::{Channel, StateCache},
         context::Context,
         delivery::Delivery,
-        replica::PendingDelivery,
-        task::{Completion, Task},
+        task::{Completion, PendingDelivery, Task},
     },
     util::map::Map,
 };

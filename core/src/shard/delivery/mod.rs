@@ -56,9 +56,8 @@ use super::{
     cache::StateCache,
     context::Context,
     flow::{self, FairQueue},
-    replica::PendingDelivery,
     schedule::Status,
-    task::{Completion, FanOut, RoomTask, Task},
+    task::{Completion, FanOut, PendingDelivery, RoomTask, Task},
 };
 use crate::{
     model::{

@@ -40,11 +40,10 @@ use crate::{
         cache::Channel,
         context::Context,
         replica::{
-            ApplyContext, EntryPosition, Outcome, PendingDelivery, RowKey, Waiter, digest_of,
-            other_digest_of,
+            ApplyContext, EntryPosition, Outcome, RowKey, Waiter, digest_of, other_digest_of,
         },
         routing::Caller,
-        task::Completion,
+        task::{Completion, PendingDelivery},
     },
 };
 

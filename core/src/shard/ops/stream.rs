@@ -36,11 +36,11 @@ use crate::{
         channel::check_open,
         context::Context,
         replica::{
-            ApplyContext, ApplyOutput, EntryPosition, Outcome, PendingDelivery, Replica, RowKey,
-            Waiter, digest_of_request, event_of,
+            ApplyContext, ApplyOutput, EntryPosition, Outcome, Replica, RowKey, Waiter,
+            digest_of_request, event_of,
         },
         routing::Caller,
-        task::Task,
+        task::{PendingDelivery, Task},
     },
 };
 

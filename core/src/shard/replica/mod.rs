@@ -32,10 +32,7 @@ use self::{
     stream_deltas::Deltas,
 };
 pub(crate) use self::{
-    apply::{
-        ApplyContext, ApplyOutput, EntryPosition, PendingDelivery, RowKey, digest_of,
-        other_digest_of,
-    },
+    apply::{ApplyContext, ApplyOutput, EntryPosition, RowKey, digest_of, other_digest_of},
     cluster_keys::{DEVICE_PREFIX, parse_device_key, system_account_key},
     dedupe::{digest, digest_of_request},
     outbox::OutboxRow,

@@ -31,6 +31,16 @@ use crate::{
     },
 };
 
+/// A message with the users and sessions that it goes to.
+#[derive(Debug)]
+pub(crate) struct PendingDelivery {
+    pub(crate) message: SharedMessage,
+    /// The members at apply time, since the next command may change them. `None`: those of a
+    /// command message's base channel.
+    pub(crate) recipients: Option<DeliveryPlan>,
+    pub(crate) except: Except,
+}
+
 /// A unit of work that a shard queues for itself.
 #[derive(Debug)]
 pub(crate) enum Task {

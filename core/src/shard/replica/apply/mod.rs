@@ -21,16 +21,14 @@ use crate::{
     entry::{self, Command, Entry, EntryHeader, OutboxChange},
     model::{
         id::{ChannelId, LogId, RaftGroupId},
-        message::SharedMessage,
         row::{Persist, Row},
         stream::StreamKey,
         webhook_event::NewWebhook,
     },
-    peer::envelope::{DeliveryPlan, Except},
     shard::{
         cache::StateCache,
         context::Context,
-        task::{SessionUpdates, Task},
+        task::{PendingDelivery, SessionUpdates, Task},
     },
     util::{map::Map, warning::Warning},
 };
@@ -89,16 +87,6 @@ pub(super) struct ApplyBuffers {
     digests: Vec<Option<u128>>,
     deliveries: Vec<PendingDelivery>,
     results: Vec<(Waiter, Outcome)>,
-}
-
-/// A message with the users and sessions that it goes to.
-#[derive(Debug)]
-pub(crate) struct PendingDelivery {
-    pub(crate) message: SharedMessage,
-    /// The members at apply time, since the next command may change them. `None`: those of a
-    /// command message's base channel.
-    pub(crate) recipients: Option<DeliveryPlan>,
-    pub(crate) except: Except,
 }
 
 /// An entry's log position and proposal time.
