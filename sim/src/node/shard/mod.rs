@@ -22,8 +22,12 @@ use jindou_core::{
         row::Rows,
         webhook_event::Dispatch,
     },
-    peer::link,
-    release::PREVIOUS,
+    peer::{
+        envelope::{Envelope, ShardRequest, ShardResponse},
+        link,
+    },
+    release::{PREVIOUS, format::NODE_LOCAL},
+    request::{Failure, Reply},
     settings::Settings,
     shard::Shard,
 };
@@ -391,6 +395,7 @@ const HOOK_STALL: Duration = Duration::from_secs(2);
 /// Asserts that a release with this format is neither sent nor told to write anything newer.
 fn assert_supported(event: &Event, format: u8) {
     if let Event::Remote(envelope) = event {
+        assert!(!is_node_local(envelope), "another node got {event:?}");
         // Links admit no older release.
         let is_decoded = format > PREVIOUS.entry_format || link::is_released(envelope);
         assert!(is_decoded, "the previous release got {event:?}");
@@ -399,6 +404,31 @@ fn assert_supported(event: &Event, format: u8) {
             enabled <= format,
             "a release that reads format {format} was told to write {enabled}"
         );
+    }
+}
+
+/// Whether an envelope must never cross a link, whichever release is at its other end.
+fn is_node_local(envelope: &Envelope) -> bool {
+    if let Envelope::Request { request, .. } = envelope {
+        match &**request {
+            ShardRequest::Api(request) => request.format() == NODE_LOCAL,
+            ShardRequest::Timed(timed) => timed.request.format() == NODE_LOCAL,
+            _ => false,
+        }
+    } else if let Envelope::Response { response, .. } = envelope {
+        matches!(
+            **response,
+            ShardResponse::Reply(
+                Reply::Throttled(_)
+                    | Reply::Overload(_)
+                    | Reply::Moderated(_)
+                    | Reply::Failed(
+                        Failure::Unsupported | Failure::DiskFull | Failure::WritesPaused
+                    )
+            )
+        )
+    } else {
+        matches!(envelope, Envelope::RateUsage(_))
     }
 }
 
