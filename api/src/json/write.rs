@@ -6,15 +6,7 @@
 //!
 //! A `serde_json::ser::Formatter` can produce the same bytes, but makes the first read of a history
 //! page too expensive. It escapes every field name, and accepts cached JSON only as a `RawValue`,
-//! which it parses to validate. For 50 messages of 128 bytes, measured with callgrind:
-//!
-//! | Instructions per page | This module | `serde_json` |
-//! |---|---|---|
-//! | Serializing | 180,000 | 362,000 |
-//! | Serializing into the message cache | 226,000 | 930,000 |
-//! | Copying from that cache | 6,500 | 7,200 |
-//!
-//! The first two differences take 13 and 54 µs, and a whole read about 200 µs (docs/benchmarks.md).
+//! which it parses to validate.
 
 use std::fmt;
 

@@ -2,8 +2,9 @@
 //! stored, rejected, or returned to its shard for a retry.
 //!
 //! A rejection is final for the client (G5), so anything that another leader or a later attempt
-//! could decide differently is a retry instead. Limits are checked first and charged only once the
-//! send is accepted, so that a retried send is not charged twice.
+//! could decide differently is a retry instead. A room's and a channel's rate limits are charged only
+//! once the send is accepted, so that a retry does not count twice. The demo's limit and a sender's
+//! share of the deduplication window are charged when they are checked.
 
 use std::sync::Arc;
 
