@@ -59,7 +59,7 @@ check_prerequisites() {
   needs "root, with network namespaces and loop devices" 'test(/(^|::)root::|_as_root$/)' has_root
   needs "Debian's apt" 'test(container_image::)' has apt-get
   needs "Node.js 26 and npm" 'test(/::npm_|browser::/)' has_node
-  needs Chromium 'test(/browser::(demo|first_app|manager|sync_client)_|outsider::/)' has chromium
+  needs chromium-headless-shell 'test(/browser::(demo|first_app|manager|sync_client)_|outsider::/)' has chromium-headless-shell
   needs "Python with venv" 'test(::pypi_)' python3 -c 'import ensurepip, venv'
   needs "Python with PyYAML" 'test(outsider::)' python3 -c 'import yaml'
   needs "nginx with its stream module" 'test(reverse_proxy::)' has_nginx

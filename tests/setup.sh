@@ -15,7 +15,7 @@ missing() {
 install_packages() {
   local packages apt=(env DEBIAN_FRONTEND=noninteractive SYSTEMD_OFFLINE=1 apt-get -q -o DPkg::Lock::Timeout=600)
   mapfile -t packages < <(
-    missing cargo:rustup cc:gcc git:git chromium:chromium valgrind:valgrind kill:procps
+    missing cargo:rustup cc:gcc git:git chromium-headless-shell:chromium-headless-shell valgrind:valgrind kill:procps
     ((EUID != 0)) || missing ip:iproute2 mkfs.ext4:e2fsprogs mount:mount
     [ -e /usr/include/stdio.h ] || echo libc6-dev
   )

@@ -25,6 +25,8 @@ const save = (name, code) => fs.writeFileSync(path.join(folder, name), code);
 async function startServer(name, variables = {}) {
   const server = spawn(process.execPath, [name], { cwd: folder, env: { ...process.env, ...variables }, stdio: ['ignore', 'pipe', 'inherit'] });
   process.on('exit', () => server.kill());
+  // By default, the signal of a timeout ends this process without that event.
+  process.on('SIGTERM', () => process.exit(1));
   const printed = [];
   readline.createInterface({ input: server.stdout }).on('line', (line) => line.startsWith('{') && printed.push(JSON.parse(line)));
   await holds(`${name} listens`, () => fetch(backend));

@@ -6,7 +6,7 @@
 Three nodes, nginx and Prometheus run in network namespaces, with the settings in the text of WuKongIM's deployment guide.
 Without that text they use deploy/cluster, with nginx hiding the caller's address as the guide's does. Every route of the
 generated OpenAPI documents and of the demo is then called on each public port, and from foreign pages in Chromium.
-Needs root, nginx with its stream module, prometheus, chromium, npm and PyYAML.
+Needs root, nginx with its stream module, prometheus, chromium-headless-shell, npm and PyYAML.
 """
 import argparse
 import base64
@@ -32,6 +32,7 @@ from machine import INSIDE, Host, Network, eventually, run
 from walk import (
     ADDRESSES,
     API,
+    CHROMIUM,
     GATEWAY,
     MANAGER,
     REPOSITORY,
@@ -324,7 +325,7 @@ def probe_from_browser(folder: pathlib.Path, real: RealData, requests: list[Requ
     def fetch_from(page: str, base: str, requests: list[Request]) -> list[tuple[Request, Response]]:
         job = {"page": page, "base": base, "requests": [asdict(request) for request in requests],
                "names": {"foreign.example": INSIDE, "rebound.example": node}}
-        chromium = {"JINDOU_CHROMIUM": shutil.which("chromium") or "chromium"}
+        chromium = {"JINDOU_CHROMIUM": shutil.which(CHROMIUM) or CHROMIUM}
         done = subprocess.run(["node", "foreign_page.js"], cwd=folder / "browser", env=os.environ | chromium, input=json.dumps(job),
                               check=True, stdout=subprocess.PIPE, text=True)
         return list(zip(requests, (Response(**response) for response in json.loads(done.stdout)), strict=True))

@@ -5,7 +5,7 @@
 
 Three machines and a gateway are network namespaces; nginx and Prometheus are Debian's. The compose files, nginx.conf and
 prometheus.yml are those of the guide's text, word for word, or without it those of deploy/cluster. Needs root, nginx with
-libnginx-mod-stream, prometheus, chromium, npm and PyYAML.
+libnginx-mod-stream, prometheus, chromium-headless-shell, npm and PyYAML.
 """
 import argparse
 import json
@@ -38,6 +38,7 @@ USER = 10001
 DEMO, MANAGER = (f"http://{GATEWAY}:{port}" for port in (15172, 15300))
 # Backends reach the gateway over the private network.
 API = f"http://{ADDRESSES['prometheus']}:15001"
+CHROMIUM = "chromium-headless-shell"
 
 
 @dataclass
@@ -105,7 +106,7 @@ def start_gateway(host: Host, files: Files) -> None:
 
 def chat_in_browsers(folder: pathlib.Path) -> None:
     """Two people chat through the demo page, as far as nobody has to restart a node for them."""
-    places = {"JINDOU_API": API, "JINDOU_DEMO": DEMO, "JINDOU_CHROMIUM": shutil.which("chromium") or "chromium", "JINDOU_FOLDER": str(folder)}
+    places = {"JINDOU_API": API, "JINDOU_DEMO": DEMO, "JINDOU_CHROMIUM": shutil.which(CHROMIUM) or CHROMIUM, "JINDOU_FOLDER": str(folder)}
     with subprocess.Popen(["node", "main.js"], cwd=folder / "browser", env=os.environ | places, stdout=subprocess.PIPE, text=True) as program:
         try:
             for line in program.stdout or ():

@@ -11,6 +11,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+
 use crate::node::Node;
 
 /// Resolves a path relative to the repository root.
@@ -129,7 +134,8 @@ pub fn run_client(node: &mut Node, program: &mut Command, steps: usize, timeout:
             }
             Err(mpsc::RecvTimeoutError::Disconnected) => break,
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                let _ = child.kill();
+                // Unlike SIGKILL, this lets the client end the processes that it started.
+                let _ = kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM);
                 panic!("timed out after {timeout:?}; {reported:?}");
             }
         }

@@ -70,7 +70,7 @@ pub(crate) fn script(name: &str) -> Command {
     command
         .arg(name)
         .current_dir(npm("browser", &repository("tests/browser"), &SCRIPT_FILES))
-        .env("JINDOU_CHROMIUM", tool("chromium"));
+        .env("JINDOU_CHROMIUM", tool("chromium-headless-shell"));
     command
 }
 

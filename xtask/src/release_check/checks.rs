@@ -266,7 +266,7 @@ fn packages(parameters: &Parameters) -> Vec<Step> {
         ("nginx", "type nginx"),
         ("libnginx-mod-stream", "[ -e /usr/lib/nginx/modules/ngx_stream_module.so ]"),
         ("prometheus", "type prometheus"),
-        ("chromium", "type chromium"),
+        ("chromium-headless-shell", "type chromium-headless-shell"),
         npm,
     ];
     let steps = [
