@@ -7,7 +7,6 @@ use std::{
 };
 
 use anyhow::Context as _;
-use jindou_core::util::text_file;
 use mio::net::TcpStream;
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use rustls::{
@@ -38,10 +37,9 @@ impl std::str::FromStr for CaBundle {
     type Err = String;
 
     fn from_str(path: &str) -> Result<CaBundle, String> {
-        let file = std::fs::read(path).map_err(|error| error.to_string())?;
-        let text = text_file::decode(&file).map_err(|error| error.to_string())?;
-        let certificates: Result<Vec<_>, _> =
-            CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        let certificates =
+            CertificateDer::pem_file_iter(path).map_err(|error| error.to_string())?;
+        let certificates: Result<Vec<_>, _> = certificates.collect();
         let certificates = certificates.map_err(|error| error.to_string())?;
         if certificates.is_empty() {
             return Err("the file contains no PEM certificate".to_owned());
@@ -171,4 +169,20 @@ fn connect_from(peer: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
         Err(error) => return Err(error),
     }
     Ok(TcpStream::from_std(socket.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// OpenSSL writes friendly names in the system's encoding.
+    #[test]
+    fn ca_file_may_have_comments_in_any_encoding() {
+        let certificate = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert;
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(b"friendlyName: \xb1\xbf\xb5\xb0\n").unwrap();
+        file.write_all(certificate.pem().as_bytes()).unwrap();
+        let bundle: CaBundle = file.path().to_str().unwrap().parse().unwrap();
+        assert_eq!(bundle.0, [certificate.der().clone()]);
+    }
 }
