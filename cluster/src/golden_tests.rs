@@ -82,7 +82,7 @@ fn rkyv_layouts_are_unchanged() {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-/// A definition without a `format` counts as released, so this is what detects a forgotten one.
+/// A definition without a `format` counts as released. This also detects that for a nested variant.
 #[test]
 fn only_new_commands_and_envelopes_wait_for_the_new_format() {
     for (file, is_released) in [(RELEASED, true), (NEW, false)] {

@@ -18,6 +18,8 @@ use crate::{
 
 /// The definition of one [`Command`] variant. Implement it with [`commands`].
 pub(super) trait Operation {
+    #[cfg(test)]
+    const NAMES_FORMAT: bool = false;
     /// The entry format that the command requires. Only what the previous release lacks names one.
     fn format(_: &Command) -> u8 {
         format::RELEASED
@@ -37,6 +39,8 @@ pub(super) trait Operation {
 
 /// The definition of one [`Request`] variant. Implement it with [`requests`].
 pub(super) trait Handler {
+    #[cfg(test)]
+    const NAMES_FORMAT: bool = false;
     /// The entry format that the request requires. Until the cluster has enabled it, the request
     /// fails with `Unsupported`. Only what the previous release lacks names one.
     fn format(_: &Request) -> u8 {
@@ -75,9 +79,13 @@ macro_rules! commands {
         use $crate::shard::{ops::table, replica};
 
         impl table::Operation for table::command::$name {
-            $(fn format(command: &Variant) -> u8 {
-                table::with_fields!(command, Variant::$name $fields, $format)
-            })?
+            $(
+                #[cfg(test)]
+                const NAMES_FORMAT: bool = true;
+                fn format(command: &Variant) -> u8 {
+                    table::with_fields!(command, Variant::$name $fields, $format)
+                }
+            )?
             #[inline(always)]
             fn size(command: &Variant) -> usize {
                 table::with_fields!(command, Variant::$name $fields, $size)
@@ -110,9 +118,13 @@ macro_rules! requests {
         use $crate::shard::{self, ops::table};
 
         impl table::Handler for table::request::$name {
-            $(fn format(request: &Variant) -> u8 {
-                table::with_fields!(request, Variant::$name $fields, $format)
-            })?
+            $(
+                #[cfg(test)]
+                const NAMES_FORMAT: bool = true;
+                fn format(request: &Variant) -> u8 {
+                    table::with_fields!(request, Variant::$name $fields, $format)
+                }
+            )?
             fn size(request: &Variant) -> usize {
                 table::with_fields!(request, Variant::$name $fields, $size)
             }
@@ -174,6 +186,15 @@ macro_rules! table {
             pub(super) fn serve(self, shard: &mut Shard, incoming: Incoming<'_>) {
                 match self { $(Self::$r { .. } => request::$r::serve(self, shard, incoming),)* }
             }
+        }
+
+        /// A definition without a `format` counts as released. A new variant names one, so it never
+        /// raises these counts.
+        #[test]
+        fn only_released_variants_omit_their_format() {
+            let omitted = |names: &[bool]| names.iter().filter(|is_named| !**is_named).count();
+            assert_eq!(omitted(&[$(command::$c::NAMES_FORMAT),*]), 31, "commands");
+            assert_eq!(omitted(&[$(request::$r::NAMES_FORMAT),*]), 54, "requests");
         }
     };
 }
