@@ -3,12 +3,17 @@
 use std::{
     io::{self, Read as _},
     net::{TcpStream, ToSocketAddrs},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
-use ureq::{Agent, http::Request, tls::TlsConfig};
+use ureq::{
+    Agent,
+    http::Request,
+    tls::{RootCerts, TlsConfig},
+};
 
 /// Maximum response size in bytes.
 const RESPONSE_SIZE_MAX: u64 = 64 << 20;
@@ -26,14 +31,17 @@ impl Api {
     /// Creates a client for `base` (`http://HOST:PORT` or `https://…`; the path, `http://` and
     /// `:80` are optional). `token` is sent in the `token` header.
     pub fn new(base: &str, token: Option<&str>) -> Api {
-        Api::with_tls(TlsConfig::default(), base, token)
+        Api::with_roots(RootCerts::WebPki, base, token)
     }
 
-    /// Like [`Api::new`], with a custom TLS configuration.
-    pub fn with_tls(tls: TlsConfig, base: &str, token: Option<&str>) -> Api {
+    /// Like [`Api::new`], with these trust roots.
+    pub fn with_roots(roots: RootCerts, base: &str, token: Option<&str>) -> Api {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let tls =
+            TlsConfig::builder().unversioned_rustls_crypto_provider(provider).root_certs(roots);
         let scheme = if base.contains("://") { "" } else { "http://" };
         Api {
-            agent: new_agent(tls, 0),
+            agent: new_agent(tls.build(), 0),
             base: format!("{scheme}{}", base.trim_end_matches('/')),
             token: token.map(str::to_owned),
         }
@@ -191,6 +199,18 @@ mod tests {
             "{request}"
         );
         assert_eq!(response, (302, "no".to_owned()));
+    }
+
+    #[test]
+    fn https_url_gets_a_tls_handshake() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let api = Api::new(&format!("https://{}", listener.local_addr().unwrap()), None);
+        let server = std::thread::spawn(move || {
+            let mut record_type = [0];
+            listener.accept().unwrap().0.read_exact(&mut record_type).map(|()| record_type)
+        });
+        assert!(api.request("GET", "/health", "").is_err());
+        assert_eq!(server.join().unwrap().unwrap(), [u8::from(rustls::ContentType::Handshake)]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use nix::{
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use serde_json::{Value, json};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::tls::{Certificate, RootCerts};
 
 use crate::{
     args::{CommonArgs, Load, Sizes},
@@ -60,8 +60,7 @@ pub(crate) fn api(common: &CommonArgs) -> Api {
     }
     let roots = trust_roots(common.ca.as_ref());
     let all: Vec<_> = roots.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
-    let tls = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&all)).build();
-    Api::with_tls(tls, common.http(), token)
+    Api::with_roots(RootCerts::new_with_certs(&all), common.http(), token)
 }
 
 /// Creates a group channel with these members.

@@ -1,6 +1,6 @@
 //! Resolves the S3 endpoint, region and trust roots from the settings and the environment.
 
-use std::fs;
+use std::{fs, sync::Arc};
 
 use rusty_s3::{Bucket, UrlStyle};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
@@ -121,5 +121,6 @@ pub(super) fn tls(config: &S3Config, env: Environment<'_>) -> Result<TlsConfig, 
     // Fall back to the bundled roots in an image without ca-certificates.
     let roots =
         if roots.is_empty() { RootCerts::WebPki } else { RootCerts::new_with_certs(&roots) };
-    Ok(TlsConfig::builder().root_certs(roots).build())
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    Ok(TlsConfig::builder().unversioned_rustls_crypto_provider(provider).root_certs(roots).build())
 }

@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    io::{BufRead as _, BufReader, Write as _},
+    io::{BufRead as _, BufReader, Read as _, Write as _},
     net::{Ipv4Addr, Shutdown, TcpListener},
     thread,
     time::{Duration, Instant},
@@ -176,6 +176,20 @@ fn idle_connection_is_closed_after_the_server_closes_it() {
     let socket = server.join().unwrap();
     socket.shutdown(Shutdown::Write).unwrap();
     assert_eq!(socket.peek(&mut [0]).ok(), Some(0), "the socket stays in CLOSE_WAIT");
+}
+
+#[test]
+fn https_endpoint_gets_a_tls_handshake() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let endpoint = format!("https://{}", listener.local_addr().unwrap());
+    let config = S3Config { endpoint, ..mock_config(&MockS3::start(Provider::MinIo, 1)).s3 };
+    let store = S3::new("b", String::new(), &config).unwrap();
+    let server = thread::spawn(move || {
+        let mut record_type = [0];
+        listener.accept().unwrap().0.read_exact(&mut record_type).map(|()| record_type)
+    });
+    assert!(store.client.send(&store.request(Method::Get, "a")).is_err());
+    assert_eq!(server.join().unwrap().unwrap(), [u8::from(rustls::ContentType::Handshake)]);
 }
 
 #[test]
