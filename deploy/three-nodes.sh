@@ -28,6 +28,7 @@ for n in 1 2 3; do
     WK_MANAGER_ADDR="127.0.0.1:530$n" WK_DEMO_ADDR="127.0.0.1:517$n" WK_CLUSTER_ADDR="tcp://127.0.0.1:1111$n" \
     "$bin" &
   nodes+=($!)
+  echo "node $n has the process ID $!" >&2
 done
 trap 'kill -TERM "${nodes[@]}"' INT TERM
 wait "${nodes[@]}" || wait

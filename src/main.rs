@@ -108,7 +108,7 @@ fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
                 let welcome = config::load(sources).map(|config| welcome_of(cli, &config));
                 daemon::detach(std::env::args_os().skip(1), &welcome.unwrap_or_default())
             }
-            None => exit_or_restart(serve(cli, || ())?),
+            None => exit_or_restart(serve(cli, |_| ())?),
             Some(parent) => {
                 let detached = daemon::Detached::start(parent)?;
                 let exit = serve(cli, detached.ready_callback());
@@ -152,8 +152,8 @@ fn welcome_of(cli: &Cli, config: &config::Config) -> String {
     banner::welcome(config, login_command(cli, config).as_deref())
 }
 
-/// Runs the node and calls `serving` once it is ready.
-fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<node::Exit> {
+/// Runs the node. Once it is ready, calls `serving` with the warnings so far.
+fn serve(cli: &Cli, serving: impl FnOnce(&str) + Send + 'static) -> anyhow::Result<node::Exit> {
     let signals = node::Signals::catch()?;
     let mut config = config::load(&cli.sources())?;
     // Reject a foreign data directory before writing anything, including log files.
@@ -198,15 +198,17 @@ fn serve(cli: &Cli, serving: impl FnOnce() + Send + 'static) -> anyhow::Result<n
             "insecure settings in use; see docs/operate/security.md"
         );
     }
+    let log_dir = config.logging.dir.clone();
     let serving = move || {
-        serving();
+        let warnings = banner::warnings(&log_dir);
+        serving(&warnings);
         if let Some(command) = login {
             tracing::info!(target: logging::FOCUS, %command, "to open the manager as an administrator, run this command");
         }
         if let Some(welcome) = welcome {
             logging::flush();
             // The terminal may be gone.
-            let _ = std::io::stdout().write_all(welcome.as_bytes());
+            let _ = std::io::stdout().write_all((warnings + &welcome).as_bytes());
         }
     };
     let exit = node::run(&config, &signals, Box::new(serving));

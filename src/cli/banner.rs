@@ -1,8 +1,25 @@
 //! The banner printed on a node's first interactive start, and by `-d`.
 
-use std::fmt::Write as _;
+use std::{fmt::Write as _, path::Path};
 
-use crate::config::{Config, ListenAddr, Mode};
+use crate::{
+    config::{Config, ListenAddr, Mode},
+    logging,
+};
+
+/// Formats what this process has warned of. `-d` shows no log, and a terminal buries it in progress lines.
+#[must_use]
+pub fn warnings(log_dir: &Path) -> String {
+    let warnings = logging::recent();
+    if warnings.is_empty() {
+        return String::new();
+    }
+    let mut lines = format!("\nWarnings during startup, from the log in {}:\n", log_dir.display());
+    for warning in warnings.iter().rev() {
+        let _ = writeln!(lines, "  {}", warning.text);
+    }
+    lines
+}
 
 /// Formats the banner. `login` is the command that prints an administrator link.
 #[must_use]

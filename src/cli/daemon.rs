@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use anstream::{print, println};
+use anstream::{eprint, print, println};
 use anyhow::{Context as _, bail};
 use nix::{
     sys::signal::{Signal, kill},
@@ -33,14 +33,14 @@ const PINGBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An event that the parent waits for.
 enum ChildEvent {
-    /// The node is ready.
-    Ready,
+    /// The node is ready, and reports these warnings.
+    Ready(String),
     /// The process exited.
     Exited(io::Result<ExitStatus>),
 }
 
 /// Spawns this binary in the background and waits up to a minute for it to become ready, forwarding
-/// its stderr. Then prints `welcome`.
+/// its stderr. Then prints its warnings and `welcome`.
 ///
 /// # Errors
 /// The child failed to start or exited.
@@ -67,16 +67,17 @@ pub fn detach(args: impl Iterator<Item = OsString>, welcome: &str) -> anyhow::Re
     let ended = events.clone();
     thread::Builder::new().name("child".into()).spawn(move || watch(child, &ended))?;
     thread::Builder::new().name("pingback".into()).spawn(move || {
-        if wait_for(&listener, &nonce) {
+        if let Some(warnings) = wait_for(&listener, &nonce) {
             // The receiver is gone if the parent timed out.
-            let _ = events.send(ChildEvent::Ready);
+            let _ = events.send(ChildEvent::Ready(warnings));
         }
     })?;
     match receiver.recv_timeout(START_TIMEOUT) {
-        Ok(ChildEvent::Ready) => {
+        Ok(ChildEvent::Ready(warnings)) => {
             println!(
                 "node is ready, process {pid}; run `jindou stop` in this directory to stop it"
             );
+            eprint!("{warnings}");
             print!("{welcome}");
         }
         Ok(ChildEvent::Exited(Ok(status))) => bail!("node exited during startup: {status}"),
@@ -99,13 +100,14 @@ fn watch(mut child: Child, events: &mpsc::Sender<ChildEvent>) {
     let _ = events.send(ChildEvent::Exited(child.wait()));
 }
 
-/// Waits for a connection that sends the nonce, ignoring all others.
-fn wait_for(listener: &TcpListener, nonce: &[u8]) -> bool {
-    listener.incoming().flatten().any(|mut stream| {
+/// Waits for a connection that sends the nonce, ignoring all others. Returns the text that follows it.
+fn wait_for(listener: &TcpListener, nonce: &[u8]) -> Option<String> {
+    listener.incoming().flatten().find_map(|mut stream| {
         let mut given = [0; NONCE_SIZE];
-        stream.set_read_timeout(Some(PINGBACK_TIMEOUT)).is_ok()
-            && stream.read_exact(&mut given).is_ok()
-            && given == nonce
+        stream.set_read_timeout(Some(PINGBACK_TIMEOUT)).ok()?;
+        stream.read_exact(&mut given).ok()?;
+        // The node is ready even if its warnings do not arrive.
+        (given == nonce).then(|| io::read_to_string(stream).unwrap_or_default())
     })
 }
 
@@ -136,25 +138,26 @@ impl Detached {
     }
 
     /// Returns a callback that releases stderr and signals readiness by echoing the nonce from
-    /// stdin.
-    pub fn ready_callback(&self) -> impl FnOnce() + Send + 'static {
+    /// stdin. It takes the warnings that the parent prints.
+    pub fn ready_callback(&self) -> impl FnOnce(&str) + Send + 'static {
         let parent = self.parent;
-        move || {
-            if let Err(error) = send_pingback(&parent) {
+        move |warnings| {
+            if let Err(error) = send_pingback(&parent, warnings) {
                 tracing::warn!(%parent, %error, "failed to notify parent process of readiness");
             }
         }
     }
 }
 
-fn send_pingback(parent: &SocketAddr) -> io::Result<()> {
+fn send_pingback(parent: &SocketAddr, warnings: &str) -> io::Result<()> {
     let mut nonce = Vec::new();
     // Limit the read; only the nonce is expected.
     io::stdin().take(4096).read_to_end(&mut nonce)?;
     nix::unistd::dup2_stderr(File::options().write(true).open("/dev/null")?)?;
     let mut stream = TcpStream::connect_timeout(parent, PINGBACK_TIMEOUT)?;
     stream.set_write_timeout(Some(PINGBACK_TIMEOUT))?;
-    stream.write_all(&nonce)
+    stream.write_all(&nonce)?;
+    stream.write_all(warnings.as_bytes())
 }
 
 /// A locked PID file, removed on drop.
@@ -252,9 +255,10 @@ mod tests {
         let sender = thread::spawn(move || {
             TcpStream::connect(address).unwrap().write_all(b"short").unwrap();
             TcpStream::connect(address).unwrap().write_all(&[1; NONCE_SIZE]).unwrap();
-            TcpStream::connect(address).unwrap().write_all(&nonce).unwrap();
+            let message = [&nonce[..], b"warnings"].concat();
+            TcpStream::connect(address).unwrap().write_all(&message).unwrap();
         });
-        assert!(wait_for(&listener, &nonce));
+        assert_eq!(wait_for(&listener, &nonce).as_deref(), Some("warnings"));
         sender.join().unwrap();
     }
 

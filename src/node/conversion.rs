@@ -106,7 +106,7 @@ impl Converter {
             }
             while !conversion.old_dirs().is_empty() {
                 if !has_files.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(path = %conversion.old.display(), "WuKongIM's files still hold messages, which no erasure reaches; delete them with `jindou data delete-wukongim`");
+                    tracing::warn!(path = %conversion.old.display(), "WuKongIM's files still hold messages, which no erasure reaches; once you will not go back to WuKongIM, delete them by running `jindou data delete-wukongim --yes` with this node's --config and variables");
                 }
                 thread::sleep(OLD_FILES_POLL_INTERVAL);
             }

@@ -51,12 +51,12 @@ impl Rejections {
             (
                 "users without a token",
                 self.users_without_tokens,
-                "They cannot log in. Register tokens with /user/token under the SDK's device flag, or set tokenAuthOn: false",
+                "By default they cannot log in. POST each user's uid, token and device_flag (the SDK's) to /user/token, or set tokenAuthOn: false",
             ),
             (
                 "visitors without a token",
                 self.visitors_without_tokens,
-                "They cannot log in. Set customerService.visitorsOn: true, which lets them send only to their own channels of types 3 and 10",
+                "By default they cannot log in. Set customerService.visitorsOn: true, which lets them send only to their own channels of types 3 and 10",
             ),
             (
                 "customer service channels (type 3) without members",

@@ -81,6 +81,9 @@ fn daemon_is_ready_on_return_and_stops() {
         for hint in ["/chatdemo/", "manager login"] {
             assert!(text(&started.stdout).contains(hint), "{started:?}");
         }
+        for warning in ["insecure settings in use", node.0.data().join("logs").to_str().unwrap()] {
+            assert!(text(&started.stderr).contains(warning), "{started:?}");
+        }
         let session = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         let session = session.rsplit_once(')').unwrap().1.split_whitespace().nth(3).unwrap();
         assert_eq!(session, pid, "the daemon must lead its own session");

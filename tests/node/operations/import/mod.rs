@@ -335,8 +335,8 @@ fn report_names_what_the_defaults_reject_before_the_switch() {
         has("ann", "bob") && has("bob", "ann") && has("eve___vstr", &support.id)
     });
     let expected = [
-        "users without a token: 2. They cannot log in. Register tokens with /user/token",
-        "visitors without a token: 1. They cannot log in. Set customerService.visitorsOn: true",
+        "users without a token: 2. By default they cannot log in. POST each user's uid, token",
+        "visitors without a token: 1. By default they cannot log in. Set customerService.visitorsOn: true",
         "(type 3) without members: 1. Only their visitor can send to them. Add the staff",
     ];
     assert_has(&output_of(import().arg("--dry-run"), 0), &expected);
