@@ -25,8 +25,17 @@ const SHARED: &str = "profile tokenAuthOn managerUID managerToken clientJwt. cus
 /// Addresses and paths among them. Each node may have its own, but all or none need one.
 const LOCATIONS: &str = "clientJwt.keys webhook.httpAddr webhook.grpcAddr agent.webhook.httpAddr \
     datasource.addr hooks.beforeSend hooks.words";
+/// A node omits the settings that have their baseline value, so every release must have the same
+/// baselines. That is the first default of a setting, which is listed here once the default changes.
+const BASELINES: [(&str, &str); 5] = [
+    ("tokenAuthOn", "false"),
+    ("customerService.visitorsOn", "true"),
+    ("clientCommands", "*"),
+    ("conversation.systemOn", "false"),
+    ("retention.expireOn", "false"),
+];
 
-/// The name and a hash of each such setting that differs from its default.
+/// The name and a hash of each such setting that differs from its baseline.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct ClusterWide(pub Vec<(&'static str, u64)>);
 
@@ -53,9 +62,13 @@ pub(super) fn read(reader: &Reader<'_>) -> ClusterWide {
             DisplayValue::Many(items) => items.join(" "),
         };
         let text = normalize(key, &text);
-        (text != normalize(key, &key.default)).then(|| (key.name, fnv1a_64(text.as_bytes())))
+        (text != normalize(key, baseline(key))).then(|| (key.name, fnv1a_64(text.as_bytes())))
     };
     ClusterWide(keys::ALL.iter().filter(|key| is_compared(key)).filter_map(hash).collect())
+}
+
+fn baseline(key: &Key) -> &str {
+    BASELINES.iter().find(|(name, _)| *name == key.name).map_or(&key.default, |(_, value)| value)
 }
 
 /// Gives all spellings of a value one form, which must be the same in every release.
@@ -88,7 +101,17 @@ mod tests {
         for key in keys::ALL.iter().filter(|key| key.description.contains("identical on all")) {
             assert!(is_compared(key), "{}", key.name);
         }
-        assert_eq!(config("", &[]).cluster_wide, ClusterWide::default());
+    }
+
+    /// A node of 0.5.0 reports nothing for its defaults, and a hash for any other value.
+    #[test]
+    fn changed_defaults_are_compared_by_value_across_releases() {
+        let earlier_defaults = "{tokenAuthOn: false, customerService: {visitorsOn: true}, \
+            clientCommands: ['*'], conversation: {systemOn: false}, retention: {expireOn: false}}";
+        assert_eq!(config(earlier_defaults, &[]).cluster_wide, ClusterWide::default());
+        let reported = config("", &[]).cluster_wide.0;
+        assert_eq!(reported.len(), 5);
+        assert!(reported.contains(&("tokenAuthOn", fnv1a_64(b"true"))));
     }
 
     #[test]

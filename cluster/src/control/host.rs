@@ -41,7 +41,7 @@ pub struct Settings {
     pub has_peer_tls: bool,
     /// A hash of the settings that all nodes must share.
     pub fingerprint: u64,
-    /// The name and a hash of each cluster-wide setting that differs from its default.
+    /// The name and a hash of each cluster-wide setting that differs from its baseline value.
     pub cluster_wide: Vec<(&'static str, u64)>,
     /// This node's failure domain, if configured.
     pub zone: Option<String>,
