@@ -90,12 +90,16 @@ fn assert_room_works(nodes: &[Node]) {
 
 fn check_client_api(nodes: &[Node]) {
     let body = json!({"channel_id": "peer0", "channel_type": 1});
+    // The previous release serves `/sync` only once its own upgrade is finished.
+    let has_sync = nodes.iter().all(|node| data_format(node) >= PREVIOUS.data_format);
     for api in nodes.iter().map(|node| node.user_api("ann", "any", 0)) {
         for path in ["/channel/messagesync", "/conversation/sync"] {
             eventually(path, || api.try_post_json(path, &body).ok());
         }
-        let named = json!({"named_only": true, "chats": [body]});
-        eventually("a sync of one chat", || api.try_post_json("/sync", &named).ok());
+        if has_sync {
+            let named = json!({"named_only": true, "chats": [body]});
+            eventually("a sync of one chat", || api.try_post_json("/sync", &named).ok());
+        }
     }
 }
 
