@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Builds the amd64 binary of the packages, and prints its path: profiled.sh [instrument|train|libraries|link|bolt]
 # Load tests of one and three nodes guide first the compiler, and then BOLT, which puts the hot code side by side.
-# Without an argument, it runs all stages. setup.sh installs the tools.
+# Without an argument, it runs all stages. setup.sh installs the tools. LLVM_PROFDATA replaces rustup's llvm-profdata.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-# The profile's format depends on the compiler's version of LLVM.
-llvm=/usr/lib/llvm-$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')/bin
+# The profile's format depends on the compiler's version of LLVM. BOLT's version does not matter.
+profdata=${LLVM_PROFDATA:-$(rustc --print target-libdir)/../bin/llvm-profdata}
+bolt=/usr/lib/llvm-22/bin
 work=$(realpath -m "${CARGO_TARGET_DIR:-target}/profiled")
 
 require() {
@@ -17,14 +18,14 @@ compile_with_profile() {
   RUSTFLAGS="-Cprofile-use=$work/profile -Clink-arg=-Wl,--emit-relocs" deploy/package/compile.sh amd64 "$@"
 }
 
-own_symbols() { grep -oE '_ZN[0-9]+jindou[^ ]*17h[0-9a-f]{16}E' | sort -u; }
+own_symbols() { grep -oE '_R\w*[0-9]jindou\w*' | sort -u; }
 
 # Cargo hashes the settings of `dist` into every symbol, and LLVM silently ignores a profile with other names.
 check_profile_applies() {
   local total known
   nm "$1" | grep -i ' t ' | own_symbols >"$work/symbols"
   total=$(wc -l <"$work/symbols")
-  known=$("$llvm/llvm-profdata" show --all-functions "$work/profile" | own_symbols | comm -12 - "$work/symbols" | wc -l)
+  known=$("$profdata" show --all-functions "$work/profile" | own_symbols | comm -12 - "$work/symbols" | wc -l)
   echo "the profile names $known of $total functions"
   ((2 * known > total)) || { echo "error: both builds must have the same Cargo settings" && exit 1; }
 }
@@ -41,7 +42,7 @@ run_stage() {
       require "$work/instrumented/jindou" "$0 instrument"
       rm -rf "$work"/{samples,profile,linked,jindou}
       bench/turns.py --rounds 1 Jindou="$work/instrumented/jindou"
-      "$llvm/llvm-profdata" merge -o "$work/profile" "$work"/samples/*.profraw
+      "$profdata" merge -o "$work/profile" "$work"/samples/*.profraw
       ;;
     libraries) compile_with_profile --lib ;;
     link)
@@ -55,11 +56,11 @@ run_stage() {
       rm -rf "$work"/{bolt,jindou}
       mkdir "$work/bolt"
       binary=$work/bolt/jindou
-      "$llvm/llvm-bolt" "$work/linked/jindou" -o "$binary" -instrument \
+      "$bolt/llvm-bolt" "$work/linked/jindou" -o "$binary" -instrument \
         --instrumentation-file="$work/bolt/samples" --instrumentation-file-append-pid
       bench/turns.py --rounds 1 --bench "$work/linked/jindou" Jindou="$binary"
-      "$llvm/merge-fdata" "$work"/bolt/samples.*.fdata -o "$work/bolt/profile"
-      "$llvm/llvm-bolt" "$work/linked/jindou" -o "$binary" -data="$work/bolt/profile" -icf=all \
+      "$bolt/merge-fdata" "$work"/bolt/samples.*.fdata -o "$work/bolt/profile"
+      "$bolt/llvm-bolt" "$work/linked/jindou" -o "$binary" -data="$work/bolt/profile" -icf=all \
         -reorder-blocks=ext-tsp -reorder-functions=cdsort -split-functions -split-all-cold -split-eh
       deploy/package/portable.sh "$binary"
       bench/turns.py --rounds 1 --load 1x1 --load wss Jindou="$binary"
@@ -70,8 +71,8 @@ run_stage() {
   echo "finished stage $1"
 }
 
-require "$llvm/llvm-profdata" deploy/package/setup.sh
-require "$llvm/merge-fdata" deploy/package/setup.sh
+require "$profdata" deploy/package/setup.sh
+require "$bolt/merge-fdata" deploy/package/setup.sh
 export JINDOU_PROFILE=dist
 (($#)) || set -- instrument train libraries link bolt
 for stage; do run_stage "$stage" >&2; done

@@ -2,7 +2,7 @@
 # Installs the tools that build and test the packages, except Rust and micromamba. Runs as root on Debian 12.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
 apt-get -q update
 DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=600 install --no-install-recommends \
-  binutils "bolt-$llvm" "llvm-$llvm" buildah gpg iproute2 mmdebstrap openssl python3 qemu-user-static
+  binutils bolt-22 buildah gpg iproute2 mmdebstrap openssl python3 qemu-user-static
+[ "${LLVM_PROFDATA:-}" ] || rustup component add llvm-tools

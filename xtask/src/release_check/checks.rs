@@ -91,7 +91,11 @@ fn server(parameters: &Parameters) -> Vec<Step> {
         let script = format!("cargo build --locked {flag}\nbinary=$TARGET/{directory}/jindou");
         return vec![build("server", &script)];
     }
-    let llvm = ("bolt-22 and llvm-22", "ls /usr/lib/llvm-22/bin/{merge-fdata,llvm-profdata}");
+    let bolt = ("bolt-22", "ls /usr/lib/llvm-22/bin/merge-fdata");
+    let profdata = (
+        "rustup's llvm-tools",
+        r#"ls "${LLVM_PROFDATA:-$(rustc --print target-libdir)/../bin/llvm-profdata}""#,
+    );
     let openssl = ("openssl", "type openssl");
     let (mut steps, mut inputs) = (Vec::new(), Vec::new());
     // The stages work in the first one's directory, where no other build can replace their files.
@@ -104,7 +108,7 @@ fn server(parameters: &Parameters) -> Vec<Step> {
             None => build(name, &format!("binary=$({command} bolt)")),
         };
         let step = Step { sources: Sources::Server, ..step };
-        steps.push(step.needs(&inputs, &[MICROMAMBA, BINUTILS, PYTHON, llvm, openssl]));
+        steps.push(step.needs(&inputs, &[MICROMAMBA, BINUTILS, PYTHON, bolt, profdata, openssl]));
         inputs.push(name);
     }
     steps
