@@ -36,6 +36,7 @@ impl Api {
 
     /// Like [`Api::new`], with these trust roots.
     pub fn with_roots(roots: RootCerts, base: &str, token: Option<&str>) -> Api {
+        #[expect(deprecated, reason = "the server uses ring too")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls =
             TlsConfig::builder().unversioned_rustls_crypto_provider(provider).root_certs(roots);

@@ -121,6 +121,7 @@ pub(super) fn tls(config: &S3Config, env: Environment<'_>) -> Result<TlsConfig, 
     // Fall back to the bundled roots in an image without ca-certificates.
     let roots =
         if roots.is_empty() { RootCerts::WebPki } else { RootCerts::new_with_certs(&roots) };
+    #[expect(deprecated, reason = "all other TLS uses ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     Ok(TlsConfig::builder().unversioned_rustls_crypto_provider(provider).root_certs(roots).build())
 }
