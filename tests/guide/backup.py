@@ -137,7 +137,7 @@ def check_settings(operator: Operator) -> None:
     assert "as user jindou" in error and "/etc/jindou/wk.yaml" in error, error
     file.unlink()
 
-    environment = pathlib.Path("/etc/jindou/environment")
+    environment = operator.machine.settings
     settings = environment.read_text()
     environment.write_text(f"export WK_MODE=release\n{settings}")
     assert "/etc/jindou/environment:1" in shell("sudo jindou config", succeeds=False)

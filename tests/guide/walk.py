@@ -185,18 +185,19 @@ def grow(folder: pathlib.Path, image: Image, like: dict[str, Any], member: Conta
                 "WK_EXTERNAL_TCPADDR": f"{GATEWAY}:15100", "WK_EXTERNAL_WSADDR": f"ws://{GATEWAY}:15200"}
     host = Host("node4", folder, fourth)
     (host.folder / "wk.yaml").write_text("dataDir: /data/node4\n")
-    volumes = [*like["volumes"], "./wk.yaml:/root/wukongim/wk.yaml:ro"]
+    volumes = [*like["volumes"], "./wk.yaml:/root/wukongim/wk.yaml:ro", "./own:/data"]
     node = start_node(host, image, like | {"environment": settings, "volumes": volumes})
     added = member.exec(f"jindou cluster add 4@{fourth}")
     assert added.returncode == 0, added.stderr
     eventually("the fourth node is healthy", node.is_healthy)
     assert node.user() == USER
-    assert (image.root / "data/node4/log").exists()
+    assert (host.folder / "own/node4/log").exists()
     eventually("it has a share", lambda: [n for n in ask(f"{API}/cluster/nodes")["data"] if n["id"] == 4 and n["slot_leader_count"]])
 
 
 def history() -> list[str]:
-    page = ask(f"{API}/channel/messagesync", {"login_uid": "ann", "channel_id": "club", "channel_type": 2, "limit": 1000})
+    """The messages of the group that tests/browser/main.js creates, under the IDs that the demo assigns."""
+    page = ask(f"{API}/channel/messagesync", {"login_uid": "user1____demo", "channel_id": "group2____demo", "channel_type": 2, "limit": 1000})
     return [message["payload"] for message in page["messages"]]
 
 
