@@ -173,6 +173,8 @@ fn connect_from(peer: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
 
 #[cfg(test)]
 mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
     use super::*;
 
     /// OpenSSL writes friendly names in the system's encoding.
