@@ -82,7 +82,8 @@ fn rkyv_layouts_are_unchanged() {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-/// A definition without a `format` counts as released. This also detects that for a nested variant.
+/// A definition without a `format` counts as released. Only this test finds a forgotten one in a
+/// nested enum.
 #[test]
 fn only_new_commands_and_envelopes_wait_for_the_new_format() {
     for (file, is_released) in [(RELEASED, true), (NEW, false)] {

@@ -4,7 +4,7 @@
 # Without an argument, it runs all stages. setup.sh installs the tools. LLVM_PROFDATA replaces rustup's llvm-profdata.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-# The profile's format depends on the compiler's version of LLVM. BOLT's version does not matter.
+# The profile's format depends on the compiler's version of LLVM.
 profdata=${LLVM_PROFDATA:-$(rustc --print target-libdir)/../bin/llvm-profdata}
 bolt=/usr/lib/llvm-22/bin
 work=$(realpath -m "${CARGO_TARGET_DIR:-target}/profiled")
