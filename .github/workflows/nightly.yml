@@ -20,10 +20,10 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { fetch-depth: 0, persist-credentials: false }
-      - uses: actions/setup-python@v6
       - uses: actions/setup-node@v5
         with: { node-version: 26 }
+      # The Python of actions/setup-python needs the runner's glibc, which is newer than the container's.
       - uses: mamba-org/setup-micromamba@v3
-        with: { init-shell: none, environment-name: gcc, create-args: gcc=16 }
-      - run: echo "$MAMBA_ROOT_PREFIX/envs/gcc/bin" >> "$GITHUB_PATH"
+        with: { init-shell: none, environment-name: tools, create-args: gcc=16 python=3.15 }
+      - run: echo "$MAMBA_ROOT_PREFIX/envs/tools/bin" >> "$GITHUB_PATH"
       - run: .ci/run

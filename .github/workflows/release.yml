@@ -30,9 +30,10 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
-      - uses: actions/setup-python@v6
+      # The Python of actions/setup-python needs the runner's glibc, which is newer than the container's.
       - uses: mamba-org/setup-micromamba@v3
-        with: { init-shell: none }
+        with: { init-shell: none, environment-name: tools, create-args: python=3.15 }
+      - run: echo "$MAMBA_ROOT_PREFIX/envs/tools/bin" >> "$GITHUB_PATH"
       - run: deploy/package/setup.sh
       - run: ${{ matrix.compile }}
       - run: tests/guide/old_glibc.py ${{ matrix.binary }}

@@ -73,6 +73,7 @@ run_stage() {
 
 require "$profdata" deploy/package/setup.sh
 require "$bolt/merge-fdata" deploy/package/setup.sh
+bench/turns.py --help >/dev/null || { echo "error: the load tests need Python $(<.python-version)" >&2 && exit 1; }
 export JINDOU_PROFILE=dist
 (($#)) || set -- instrument train libraries link bolt
 for stage; do run_stage "$stage" >&2; done
