@@ -105,8 +105,14 @@ fn run(cli: &Cli, sources: &config::Sources) -> anyhow::Result<()> {
         None => match &cli.pingback {
             None if cli.daemon => {
                 // The child reports an invalid configuration.
-                let welcome = config::load(sources).map(|config| welcome_of(cli, &config));
-                daemon::detach(std::env::args_os().skip(1), &welcome.unwrap_or_default())
+                let banners = config::load(sources).map(|config| daemon::Banners {
+                    ready: welcome_of(cli, &config),
+                    still_starting: banner::still_starting(
+                        &config.logging.dir,
+                        &node::conversion_warnings(&config),
+                    ),
+                });
+                daemon::detach(std::env::args_os().skip(1), &banners.unwrap_or_default())
             }
             None => exit_or_restart(serve(cli, |_| ())?),
             Some(parent) => {

@@ -21,6 +21,19 @@ pub fn warnings(log_dir: &Path) -> String {
     lines
 }
 
+/// Formats the warnings that are known before the node starts, and names the file with the others.
+/// A large conversion takes longer than `-d` waits, and only its end finds the users without a token.
+#[must_use]
+pub fn still_starting(log_dir: &Path, warnings: &[&str]) -> String {
+    let mut lines = String::new();
+    for warning in warnings {
+        let _ = writeln!(lines, "warning: {warning}");
+    }
+    let log = log_dir.join("warn.log");
+    let _ = writeln!(lines, "Once it is ready, read its startup warnings in {}", log.display());
+    lines
+}
+
 /// Formats the banner. `login` is the command that prints an administrator link.
 #[must_use]
 pub fn welcome(config: &Config, login: Option<&str>) -> String {
@@ -73,6 +86,15 @@ fn host_of(url: &str) -> &str {
 mod tests {
     use super::*;
     use crate::config::tests::config;
+
+    #[test]
+    fn slow_start_shows_the_known_warnings_and_the_log() {
+        assert_eq!(
+            still_starting(Path::new("/var/log"), &["tokenAuthOn is not set"]),
+            "warning: tokenAuthOn is not set\n\
+             Once it is ready, read its startup warnings in /var/log/warn.log\n"
+        );
+    }
 
     #[test]
     fn lists_enabled_listeners_with_advertised_host() {

@@ -39,12 +39,19 @@ enum ChildEvent {
     Exited(io::Result<ExitStatus>),
 }
 
+/// What `-d` prints last.
+#[derive(Debug, Default)]
+pub struct Banners {
+    pub ready: String,
+    pub still_starting: String,
+}
+
 /// Spawns this binary in the background and waits up to a minute for it to become ready, forwarding
-/// its stderr. Then prints its warnings and `welcome`.
+/// its stderr. Then prints its warnings and a banner.
 ///
 /// # Errors
 /// The child failed to start or exited.
-pub fn detach(args: impl Iterator<Item = OsString>, welcome: &str) -> anyhow::Result<()> {
+pub fn detach(args: impl Iterator<Item = OsString>, banners: &Banners) -> anyhow::Result<()> {
     let listener =
         TcpListener::bind(("127.0.0.1", 0)).context("failed to bind the pingback listener")?;
     let nonce = nonce()?;
@@ -78,14 +85,15 @@ pub fn detach(args: impl Iterator<Item = OsString>, welcome: &str) -> anyhow::Re
                 "node is ready, process {pid}; run `jindou stop` in this directory to stop it"
             );
             eprint!("{warnings}");
-            print!("{welcome}");
+            print!("{}", banners.ready);
         }
         Ok(ChildEvent::Exited(Ok(status))) => bail!("node exited during startup: {status}"),
         Ok(ChildEvent::Exited(Err(error))) => {
             return Err(error).context("failed to wait for the node process");
         }
         Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-            println!("node is running, process {pid}, but not ready yet; see its log and /readyz")
+            println!("node is running, process {pid}, but not ready yet; see its log and /readyz");
+            eprint!("{}", banners.still_starting);
         }
     }
     Ok(())
