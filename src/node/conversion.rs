@@ -72,6 +72,8 @@ pub(super) struct Converter {
     calls: ShardQueues<(Method, String, Bytes, flume::Sender<HttpResponse>)>,
     call_count: Arc<AtomicU16>,
     warnings: Vec<&'static str>,
+    token_auth_on: bool,
+    visitors_on: bool,
 }
 
 impl Converter {
@@ -89,6 +91,8 @@ impl Converter {
             calls: shards.queues(),
             call_count: Arc::default(),
             warnings: warnings(config),
+            token_auth_on: config.admission.token_auth,
+            visitors_on: config.admission.visitors_suffix.is_some(),
         });
         let (this, health, running) = (converter.clone(), health.clone(), running.clone());
         let (acceptances, has_files) =
@@ -123,12 +127,13 @@ impl Converter {
     ) -> anyhow::Result<()> {
         tracing::info!(target: FOCUS, path = %conversion.old.display(), "converting WuKongIM's data");
         let log = |stage: &str, progress: &str| tracing::info!(target: FOCUS, stage, progress, "converting");
-        let warnings = self.warnings.clone();
+        let Self { warnings, token_auth_on, visitors_on, .. } = self.clone();
         let Outcome { is_complete, rejections } = conversion.run(
             Arc::new(move |method, path, body| self.call(method, path, body)),
             &warnings,
             log,
         )?;
+        let rejections = Vec::from_iter(rejections.under(token_auth_on, visitors_on).lines());
         for detail in warnings.into_iter().chain(rejections.iter().map(String::as_str)) {
             tracing::warn!(detail, "the default settings reject clients that WuKongIM accepted");
         }

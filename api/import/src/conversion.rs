@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 
-pub use crate::client::LocalApi;
+pub use crate::{client::LocalApi, rejections::Rejections};
 use crate::{
     client::RetryingClient,
     directory::{
@@ -50,8 +50,8 @@ pub fn data_dir(configured: &Path) -> PathBuf {
 pub struct Outcome {
     /// Whether nothing is missing.
     pub is_complete: bool,
-    /// What the default settings reject, each with its remedy.
-    pub rejections: Vec<String>,
+    /// What the default settings reject.
+    pub rejections: Rejections,
 }
 
 /// A data directory inside one of WuKongIM.
@@ -208,7 +208,7 @@ impl Conversion {
         report.print_summary(&mut file)?;
         report.print_problems(true, &mut file)?;
         file.flush()?;
-        let rejections = report.rejections.lines().collect();
+        let rejections = report.rejections;
         Ok(Outcome { is_complete: report.into_result().is_ok(), rejections })
     }
 

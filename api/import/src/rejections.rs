@@ -11,8 +11,8 @@ use jindou_core::{
 use super::model::{Channel, List, Snapshot};
 
 /// Only counts, so that the report's size does not depend on the source's.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Rejections {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Rejections {
     /// Those with a device or a conversation, except visitors and system accounts.
     users_without_tokens: usize,
     visitors_without_tokens: usize,
@@ -45,8 +45,20 @@ impl Rejections {
         counts
     }
 
+    /// Omits the logins that a node with these settings accepts.
+    #[must_use]
+    pub fn under(mut self, token_auth_on: bool, visitors_on: bool) -> Self {
+        if !token_auth_on {
+            self.users_without_tokens = 0;
+        }
+        if !token_auth_on || visitors_on {
+            self.visitors_without_tokens = 0;
+        }
+        self
+    }
+
     /// Each count that is not zero, with its remedy.
-    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+    pub fn lines(&self) -> impl Iterator<Item = String> {
         [
             (
                 "users without a token",
@@ -105,5 +117,13 @@ mod tests {
             support_channels_without_members: 3,
         };
         assert_eq!(Rejections::of(&source), expected);
+
+        assert_eq!(expected.under(true, false), expected);
+        let with_visitors = Rejections { visitors_without_tokens: 0, ..expected };
+        assert_eq!(expected.under(true, true), with_visitors);
+        assert_eq!(
+            expected.under(false, false),
+            Rejections { users_without_tokens: 0, ..with_visitors }
+        );
     }
 }

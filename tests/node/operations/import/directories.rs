@@ -187,6 +187,16 @@ fn conversion_warns_if_token_auth_was_not_set() {
 }
 
 #[test]
+fn conversion_without_token_auth_does_not_warn_of_missing_tokens() {
+    let (mut node, _, _) = node_on("single");
+    node.set("WK_TOKENAUTHON", "false");
+    node.restart();
+    let log = node.log();
+    assert_has(&log, &["converted WuKongIM's data"]);
+    assert!(!log.contains("without a token: "), "{log}");
+}
+
+#[test]
 fn conversion_with_a_loss_serves_only_once_it_is_accepted() {
     let (mut node, _, dir) = node_on("single");
     let files =
