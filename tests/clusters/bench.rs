@@ -205,6 +205,13 @@ fn population_is_written_and_read() {
     assert!(!output.status.success() && error.contains("run `populate`"), "{output:?}");
 }
 
+/// With 30 users, the first is in every group. Here it is not, and may not read the first team.
+#[test]
+fn populate_reads_a_group_back_as_its_member() {
+    let report = succeed(&[Node::start_with(&[])], "populate --users 600 --token t -n 32");
+    assert_eq!(report["created"]["groups"], 11, "{report:#}");
+}
+
 #[test]
 fn populate_fails_if_sends_create_no_conversations() {
     let node = Node::start_with(&[("WK_WHITELISTOFFOFPERSON", "false")]);

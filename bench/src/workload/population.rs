@@ -219,7 +219,7 @@ impl<'a> Population<'a> {
         steps.push(Step::new("reading samples back", 3, 0, move |at| match at {
             0 => self.probe(),
             1 => page(&self.uid(0), (&self.uid(PARTNERS), 1), 2 * PASSES),
-            _ => page(&self.uid(0), (&self.name(TEAM, 0), 2), TEAM_MESSAGES * PASSES),
+            _ => page(&self.member(TEAM, 0, 0), (&self.name(TEAM, 0), 2), TEAM_MESSAGES * PASSES),
         }));
         steps
     }
