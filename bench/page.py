@@ -24,7 +24,6 @@ import json
 import os
 import pathlib
 import re
-import select
 import signal
 import subprocess
 import sys
@@ -369,13 +368,16 @@ def signalled(running: Running, number: signal.Signals, times: Json) -> Iterator
         process.send_signal(number)
         if number != signal.SIGSTOP:
             # This does not reap the process, whose CPU time is read later.
-            with open(os.pidfd_open(process.pid), "rb") as descriptor:
-                select.select([descriptor], [], [], launch.START_TIME_MAX)
+            os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
             times["exit_s"] = round(time.monotonic() - began, 2)
 
     with concurrent.futures.ThreadPoolExecutor() as pool:
         interrupted = pool.submit(interrupt)
-        yield
+        try:
+            yield
+        finally:
+            if concurrent.futures.wait([interrupted], launch.START_TIME_MAX).not_done:
+                process.kill()
         interrupted.result()
     if process.poll() != 0 and number == signal.SIGTERM:
         raise launch.NotServing(f"the node did not exit cleanly after SIGTERM; status: {process.returncode}")
