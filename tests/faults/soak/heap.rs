@@ -1,4 +1,4 @@
-//! Measures a node's heap fragmentation from outside the process.
+//! Measures a node's live heap and its fragmentation from outside the process.
 //!
 //! mimalloc counts blocks only in its debug builds, so this reads the page map and the page headers
 //! of version 3.7 (`heap/page-map.h`, `heap/process.h` and `types.h`). Another layout makes it panic.
@@ -27,6 +27,15 @@ pub struct Heap {
     page_map: u64,
 }
 
+/// Sizes in bytes.
+#[derive(Default)]
+pub struct HeapUsage {
+    /// The allocated blocks.
+    pub live: u64,
+    /// Resident and free, but in an allocator page with a live block, and so not releasable.
+    pub fragmentation: u64,
+}
+
 impl Heap {
     /// `process` is a directory in `/proc`.
     pub fn open(process: &Path) -> Self {
@@ -48,15 +57,14 @@ impl Heap {
         }
     }
 
-    /// The resident bytes that are free, but share an allocator page with a live block and so cannot
-    /// be released. `maps` is the text of the process's `maps` file.
-    pub fn fragmentation(&self, maps: &str) -> u64 {
+    /// `maps` is the text of the process's `maps` file.
+    pub fn usage(&self, maps: &str) -> HeapUsage {
         let mappings = maps.lines().filter(|line| line.contains(" rw-p "));
         let regions = BTreeSet::from_iter(mappings.flat_map(|line| {
             let end = leading_hex(line.split_once('-').unwrap().1);
             leading_hex(line) / REGION_SIZE..end.div_ceil(REGION_SIZE)
         }));
-        let (mut free, mut valid_count, mut invalid_count) = (0, 0, 0);
+        let (mut usage, mut valid_count, mut invalid_count) = (HeapUsage::default(), 0, 0);
         for region in regions {
             let table = read_words(&self.memory, self.page_map + 8 * region, 1)[0];
             if table == 0 {
@@ -74,7 +82,8 @@ impl Heap {
                     // An empty page could be released, so keeping it counts as use.
                     Some(0) => {}
                     Some(live) => {
-                        free += self.resident_size(start, end).saturating_sub(live);
+                        usage.live += live;
+                        usage.fragmentation += self.resident_size(start, end).saturating_sub(live);
                         valid_count += 1;
                     }
                     None => invalid_count += 1,
@@ -83,7 +92,7 @@ impl Heap {
         }
         // The node keeps running, so a few pages change while they are read.
         assert!(valid_count > 2 * invalid_count, "mimalloc's layout has changed");
-        free
+        usage
     }
 
     /// `None` unless the header describes a page in this range.

@@ -15,12 +15,13 @@ use super::{
 };
 
 /// Retention deletes a round's messages, but not its users, channels and conversations.
-const RESOURCES: [(&str, Tolerance); 6] = [
+const RESOURCES: [(&str, Tolerance); 7] = [
     // Fragmentation follows the highest use so far of each size class in each thread, and so keeps
     // rising without a leak, by up to 6 MiB per quarter of 45 minutes. This tolerance adds that to
     // the next one, with a margin. Fragmentation is the cause if only this one fails.
     ("KiB of memory", Tolerance { noise: 12 << 10, per_round: 0 }),
     ("KiB of memory without fragmentation", Tolerance { noise: 4 << 10, per_round: 0 }),
+    ("KiB of live heap", Tolerance { noise: 2 << 10, per_round: 0 }),
     ("descriptors", Tolerance { noise: 4, per_round: 0 }),
     ("threads", Tolerance { noise: 0, per_round: 0 }),
     ("deleted open files", Tolerance { noise: 0, per_round: 0 }),
@@ -61,9 +62,11 @@ impl Monitor {
         };
         let maps = fs::read_to_string(self.process.join("maps")).unwrap();
         let memory = field("RssAnon:") + field("VmSwap:");
+        let heap = self.heap.usage(&maps);
         let usage = [
             memory,
-            memory.saturating_sub(self.heap.fragmentation(&maps) >> 10),
+            memory.saturating_sub(heap.fragmentation >> 10),
+            heap.live >> 10,
             self.open_files().count() as u64,
             field("Threads:"),
             self.deleted_files().count() as u64,
