@@ -8,7 +8,7 @@ use super::{
     rooms::{Parts, RoomMessage},
     routing::{Caller, Incoming},
     sources, system_accounts,
-    task::{Completion, FanOut, PendingDelivery, RoomTask, SessionUpdates, Task},
+    task::{Completion, FanOut, NotificationTask, PendingDelivery, RoomTask, SessionUpdates, Task},
     webhook::{self, EventKey, Sources},
 };
 use crate::{
@@ -67,13 +67,7 @@ impl Shard {
             Task::DeliverUnstored { raft_group, message, recipients, except } => {
                 self.deliver_unstored(raft_group, message, recipients, except);
             }
-            Task::PushChanges { channel, after, through } => {
-                self.changes.pushes.on_changed(ctx, &mut self.cache, channel, after, through);
-            }
-            Task::SyncCommand(command) => {
-                self.changes.sync_commands.send(ctx, &mut self.cache, &mut self.delivery, command);
-            }
-            Task::NotifyMember { uid, channel } => self.notify_if_online(uid, &channel),
+            Task::Notify(task) => self.notify(task),
             Task::CommandDelivered { base, seq } => {
                 self.send_gate.cursors.on_delivered(
                     ctx,
@@ -132,6 +126,19 @@ impl Shard {
                 let is_offline = true;
                 self.webhook.on_dispatched(ctx, sources!(self), key, is_offline);
             }
+        }
+    }
+
+    fn notify(&mut self, task: NotificationTask) {
+        let Self { ctx, cache, changes, delivery, .. } = self;
+        match task {
+            NotificationTask::Changes { channel, after, through } => {
+                changes.pushes.on_changed(ctx, cache, channel, after, through);
+            }
+            NotificationTask::Sync(command) => {
+                changes.sync_commands.send(ctx, cache, delivery, command);
+            }
+            NotificationTask::Membership { uid, channel } => self.notify_if_online(uid, &channel),
         }
     }
 

@@ -77,6 +77,9 @@ impl Shard {
             self.redeliver(raft_group, retained);
         }
         let ctx = &mut self.ctx;
+        if let Some(replica) = self.replicas.get(raft_group) {
+            ctx.tasks.extend(replica.notifications.tasks(ctx.now.mono_ms));
+        }
         self.replicas.resume_outbox(ctx, raft_group);
         self.replicas.process_early_rows(ctx, &mut self.cache, raft_group);
         if raft_group == METADATA_GROUP {

@@ -1,8 +1,8 @@
 //! Notifies online recipients of changes (docs/reference/client-protocol.md#change-notifications).
 //!
 //! A notification is an unstored message of its channel, so it is ordered with the channel's
-//! messages and counts against its window. It raises no webhook event, and a new leader does not
-//! redeliver it.
+//! messages and counts against its window. It raises no webhook event. A new leader repeats only
+//! change events.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ use crate::{
         cache::{Channel, StateCache},
         context::Context,
         delivery::Delivery,
-        task::{Completion, PendingDelivery, Task},
+        replica::ApplyContext,
+        task::{Completion, NotificationTask, PendingDelivery, Task},
     },
     util::map::Map,
 };
@@ -31,6 +32,18 @@ pub(super) struct Audience {
     pub(super) channel: ChannelId,
     /// `None`: all recipients of the channel.
     pub(super) user: Option<Name>,
+}
+
+impl NotificationTask {
+    /// Tells a group's members that they have changed.
+    pub(in crate::shard) fn members_of(channel: &ChannelId) -> Self {
+        let audience = Audience { channel: channel.clone(), user: None };
+        Self::Sync(SyncCommand(audience, Subject::Members))
+    }
+
+    fn read_feed(audience: Audience, feed: SyncFeed) -> Self {
+        Self::Sync(SyncCommand(audience, Subject::Feed(feed)))
+    }
 }
 
 /// A notification that stands for any number of changes.
@@ -72,39 +85,39 @@ pub(super) fn count_of(change: &Change) -> usize {
     }
 }
 
-/// Queues the notifications of a patch that the leader is applying. It has moved the channel's
-/// counter from `old_counter`.
+/// Queues the notifications of a patch that has moved a channel's counter from `old_counter`.
 pub(in crate::shard) fn notify(
-    ctx: &mut Context,
-    channel: &mut Channel,
+    state: &mut ApplyContext<'_>,
+    channel: &ChannelId,
     old_counter: u64,
     events: &[ChangeEvent],
-    deliveries: &mut Vec<PendingDelivery>,
 ) {
-    for event in events {
-        notify_feed_readers(ctx, channel, event, deliveries);
+    let ApplyContext { ctx, cache, position, output, .. } = state;
+    let Some(channel) = cache.loaded_channel(channel) else { return };
+    if ctx.leads(position.raft_group) {
+        for event in events {
+            notify_feed_readers(ctx, channel, event, &mut output.deliveries);
+        }
     }
     if ctx.format >= format::RELEASE_0_6 {
-        notify_change_sessions(ctx, channel, old_counter, events);
+        for task in change_events(channel, old_counter, events) {
+            state.notify(task);
+        }
     }
 }
 
 /// For the sessions that have opted in to change events.
-fn notify_change_sessions(
-    ctx: &mut Context,
+fn change_events(
     channel: &Channel,
     old_counter: u64,
     events: &[ChangeEvent],
-) {
-    let mut needs_push = false;
+) -> Vec<NotificationTask> {
+    let (mut tasks, mut needs_push) = (Vec::new(), false);
     for event in events {
         let mut ask_to_sync = |user: Option<&Name>| {
             if user.is_none_or(|uid| channel.is_reader(uid)) {
                 let audience = Audience { channel: channel.id.clone(), user: user.cloned() };
-                ctx.tasks.push_back(Task::SyncCommand(SyncCommand(
-                    audience,
-                    Subject::Feed(SyncFeed::Chat),
-                )));
+                tasks.push(NotificationTask::read_feed(audience, SyncFeed::Chat));
             }
         };
         match event.kind {
@@ -124,8 +137,9 @@ fn notify_change_sessions(
     }
     if needs_push {
         let (channel, through) = (channel.id.clone(), channel.history().counter);
-        ctx.tasks.push_back(Task::PushChanges { channel, after: old_counter, through });
+        tasks.push(NotificationTask::Changes { channel, after: old_counter, through });
     }
+    tasks
 }
 
 /// For all other sessions.
@@ -160,8 +174,7 @@ fn notify_feed_readers(
     };
     for notification in update.into_iter().chain(command.filter(|_| event.notify)) {
         if let Notification::Sync(feed) = notification {
-            ctx.tasks
-                .push_back(Task::SyncCommand(SyncCommand(audience.clone(), Subject::Feed(feed))));
+            ctx.tasks.push_back(Task::Notify(NotificationTask::read_feed(audience.clone(), feed)));
             continue;
         }
         for mut delivery in audience.deliveries(ctx, notification) {
@@ -169,12 +182,6 @@ fn notify_feed_readers(
             deliveries.push(delivery);
         }
     }
-}
-
-/// Tells a group's members that they have changed.
-pub(in crate::shard) fn notify_members(ctx: &mut Context, channel: &ChannelId) {
-    let audience = Audience { channel: channel.clone(), user: None };
-    ctx.tasks.push_back(Task::SyncCommand(SyncCommand(audience, Subject::Members)));
 }
 
 /// Makes a user's devices sync a channel that they have joined or left. The user's leader sends

@@ -161,19 +161,15 @@ fn report(
     (old_counter, events): (u64, Vec<ChangeEvent>),
     has_webhook: bool,
 ) {
-    let ApplyContext { ctx, cache, position, output, .. } = state;
     // Clients keep no history of command channels.
-    if ctx.leads(position.raft_group)
-        && channel.command_base().is_none()
-        && let Some(channel) = cache.loaded_channel(channel)
-    {
-        notify(ctx, channel, old_counter, &events, &mut output.deliveries);
+    if channel.command_base().is_none() {
+        notify(state, channel, old_counter, &events);
     }
     if has_webhook {
         let records =
             events.into_iter().map(|event| ChangeRecord { channel: channel.clone(), event });
         for record in records.filter(|record| record.kind().is_some()) {
-            output.webhook_events.push((WebhookRecord::Changed(Box::new(record)), None));
+            state.output.webhook_events.push((WebhookRecord::Changed(Box::new(record)), None));
         }
     }
 }

@@ -21,10 +21,10 @@ use crate::{
     shard::{
         Shard,
         cache::StateCache,
-        changes::notifications::notify_members,
         context::Context,
         replica::{ApplyContext, Replica, RowKey},
         routing::Caller,
+        task::NotificationTask,
     },
 };
 
@@ -222,9 +222,7 @@ pub(super) fn on_list_changed(state: &mut ApplyContext<'_>, channel: &ChannelId,
         rows.iter().any(|row| matches!(row, Row::ListItem { list: List::Members, .. }));
     if has_changed && is_tracked(state.cache, channel) {
         summarize_members(state, channel);
-        if state.ctx.leads(state.position.raft_group) {
-            notify_members(state.ctx, channel);
-        }
+        state.notify(NotificationTask::members_of(channel));
     }
 }
 

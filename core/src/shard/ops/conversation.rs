@@ -20,7 +20,7 @@ use crate::{
         presence::UserSession,
         replica::ApplyContext,
         routing::Caller,
-        task::Task,
+        task::NotificationTask,
     },
 };
 
@@ -194,12 +194,10 @@ pub(super) fn apply_conversation(state: &mut ApplyContext<'_>, change: &Conversa
     cache.change_user(&change.uid, |user| {
         user.change(&change.channel, change.action, time_ms, &mut output.rows);
     });
-    let ctx = &mut *state.ctx;
     if matches!(change.action, ConversationAction::Join { .. } | ConversationAction::Leave)
-        && ctx.leads(state.position.raft_group)
-        && ctx.format >= format::RELEASE_0_6
+        && state.ctx.format >= format::RELEASE_0_6
     {
         let (uid, channel) = (change.uid.clone(), change.channel.clone());
-        ctx.tasks.push_back(Task::NotifyMember { uid, channel });
+        state.notify(NotificationTask::Membership { uid, channel });
     }
 }

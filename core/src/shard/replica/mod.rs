@@ -7,6 +7,7 @@ mod dedupe;
 mod outbox;
 mod pipeline;
 mod propose;
+mod recent_notifications;
 mod redelivery;
 mod reply_cache;
 mod stream_deltas;
@@ -27,6 +28,7 @@ use self::{
     dedupe::{Dedupe, DedupeMemory},
     outbox::{DeferredRows, IncomingRow, last_revocations},
     pipeline::Pipeline,
+    recent_notifications::RecentNotifications,
     redelivery::RedeliveryBuffer,
     reply_cache::ReplyCache,
     stream_deltas::Deltas,
@@ -176,6 +178,7 @@ pub(crate) struct Replica {
     /// The index of the last applied entry.
     applied: u64,
     pub(super) redelivery: RedeliveryBuffer,
+    pub(super) notifications: RecentNotifications,
     pub(super) dedupe: Dedupe,
     /// By source group: the last outbox row applied. Replicated.
     pub(super) received: Map<RaftGroupId, u64>,
@@ -246,6 +249,7 @@ impl Replica {
         Self {
             applied: rows.applied.map_or(0, |id| id.index),
             redelivery,
+            notifications: RecentNotifications::default(),
             dedupe: Dedupe::new(rows.dedupe, ctx.now.mono_ms),
             received: rows.received.into_iter().collect(),
             revocations: last_revocations(&outbox),

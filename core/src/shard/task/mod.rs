@@ -41,6 +41,17 @@ pub(crate) struct PendingDelivery {
     pub(crate) except: Except,
 }
 
+/// A notification that the leader builds or merges after the entry has been applied.
+#[derive(Clone, Debug)]
+pub(crate) enum NotificationTask {
+    /// Push the changes that moved a channel's counter from `after` to `through`.
+    Changes { channel: ChannelId, after: u64, through: u64 },
+    /// Send a sync command, or merge it with an identical one.
+    Sync(SyncCommand),
+    /// Tell a user's sessions that they have joined or left a channel.
+    Membership { uid: Name, channel: ChannelId },
+}
+
 /// A unit of work that a shard queues for itself.
 #[derive(Debug)]
 pub(crate) enum Task {
@@ -77,19 +88,7 @@ pub(crate) enum Task {
         recipients: Option<Vec<Name>>,
         except: Except,
     },
-    /// Send a command that makes clients read a feed, or merge it with an identical one.
-    SyncCommand(SyncCommand),
-    /// Tell a user's sessions that they have joined or left a channel.
-    NotifyMember {
-        uid: Name,
-        channel: ChannelId,
-    },
-    /// Push the changes that moved a channel's counter from `after` to `through`.
-    PushChanges {
-        channel: ChannelId,
-        after: u64,
-        through: u64,
-    },
+    Notify(NotificationTask),
     /// A command message of this base channel has been delivered.
     CommandDelivered {
         base: ChannelId,

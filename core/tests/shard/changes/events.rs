@@ -243,6 +243,58 @@ fn event_reaches_other_nodes_without_its_excluded_users() {
     assert_eq!(data_of(&for_bob[0])["messages"][0]["is_pinned"], 1);
 }
 
+/// Connects a user to the node without replicas.
+fn subscribe_at_edge(nodes: &mut Nodes, uid: &str) -> Client {
+    let client = nodes.connect(EDGE, uid);
+    nodes.write(client, &opt_in());
+    nodes.advance(1_000);
+    nodes.take_output(client);
+    client
+}
+
+/// Moves a Raft group to another replica, and returns the data of the events that follow.
+fn events_after_failover(nodes: &mut Nodes, id: &str, client: Client) -> Vec<Value> {
+    let raft_group = nodes.raft_group_of(id);
+    nodes.take_output(client);
+    nodes.lead(raft_group, (nodes.leaders[&raft_group] + 1) % EDGE);
+    nodes.advance(2_000);
+    nodes.take_output(client).iter().map(data_of).collect()
+}
+
+#[test]
+fn next_leader_sends_the_events_that_were_being_merged() {
+    let nodes = &mut cluster(|_| {});
+    let id = nodes.store_message("1");
+    nodes.advance(60_000);
+    let bob = subscribe_at_edge(nodes, "bob");
+    nodes.apply(pin(id, true));
+    nodes.apply(revoke(id));
+    let [event] = events_after_failover(nodes, "g", bob).try_into().unwrap();
+    assert_eq!(event["messages"][0]["revoke"], 1, "{event}");
+
+    nodes.advance(60_000);
+    for uid in ["cat", "dan"] {
+        nodes.create_group("g", &[uid]);
+    }
+    let events = events_after_failover(nodes, "g", bob);
+    assert!(events.iter().any(|event| event["member_count"] == 4), "{events:?}");
+    assert!(events.iter().all(|event| event["messages"].is_null()), "repeated an old change");
+}
+
+#[test]
+fn next_leader_repeats_the_requests_to_sync() {
+    let nodes = &mut cluster(|_| {});
+    let id = nodes.store_message("1");
+    nodes.advance(60_000);
+    let [ann, cat] = ["ann", "cat"].map(|uid| subscribe_at_edge(nodes, uid));
+    nodes.apply(Operation::Delete { ids: vec![id], for_all: false });
+    assert_eq!(events_after_failover(nodes, "g", ann), [sync_request()]);
+
+    nodes.create_group("g", &["cat"]);
+    nodes.advance(1_000);
+    assert!(events_after_failover(nodes, "cat", cat).contains(&sync_request()));
+}
+
 #[test]
 fn session_keeps_the_older_notifications_until_the_upgrade_has_finished() {
     let mut world = world(|_| {});
