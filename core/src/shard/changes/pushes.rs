@@ -6,7 +6,8 @@
 //! first change, and then at most once per housekeeping pass.
 //!
 //! These reads need no window. Each follows a plan, and storage lets later plans overtake it only
-//! briefly, so a backlog of them fills the bounded queues of changes.
+//! briefly, so a backlog of them fills the bounded queues of changes. A new leader's repeats
+//! add at most the reads of two seconds.
 
 use super::notifications::Audience;
 use crate::{

@@ -8,36 +8,48 @@
 use std::collections::VecDeque;
 
 use super::ApplyContext;
-use crate::shard::task::{NotificationTask, Task};
+use crate::shard::{
+    routing::RETENTION_MS,
+    task::{NotificationTask, Task},
+};
 
-/// Longer than a failover takes.
-const AGE_MAX_MS: u64 = 10_000;
+/// How far the oldest entry may precede the newest. Merging delays an event by half a second. A
+/// longer span adds reads to a takeover, and makes a busy channel's push exceed its limits.
+const SPAN_MS: i64 = 2_000;
 /// Per Raft group. The newest are the likeliest to be unsent.
 const COUNT_MAX: usize = 1_024;
 
-/// The notifications of the entries that a replica has applied last, oldest first.
+/// The notifications of the entries that a replica has applied last.
 #[derive(Debug, Default)]
-pub(crate) struct RecentNotifications(VecDeque<Recent>);
+pub(crate) struct RecentNotifications {
+    /// Oldest first.
+    queue: VecDeque<Recent>,
+    /// From then on, none is repeated (`Now::mono_ms`).
+    expires_ms: u64,
+}
 
 #[derive(Debug)]
 struct Recent {
     task: NotificationTask,
-    expires_ms: u64,
+    /// The entry's own time, because a leader's last entries may be applied only after the election.
+    time_ms: i64,
 }
 
 impl RecentNotifications {
-    fn push(&mut self, task: NotificationTask, now_ms: u64) {
-        while self.0.pop_front_if(|first| first.expires_ms < now_ms).is_some() {}
-        if self.0.len() == COUNT_MAX {
-            self.0.pop_front();
+    fn push(&mut self, recent: Recent, now_ms: u64) {
+        let is_old = |first: &mut Recent| first.time_ms.saturating_add(SPAN_MS) < recent.time_ms;
+        while self.queue.pop_front_if(is_old).is_some() {}
+        if self.queue.len() == COUNT_MAX {
+            self.queue.pop_front();
         }
-        self.0.push_back(Recent { task, expires_ms: now_ms + AGE_MAX_MS });
+        self.queue.push_back(recent);
+        self.expires_ms = now_ms + RETENTION_MS;
     }
 
     /// What a new leader repeats.
     pub(crate) fn tasks(&self, now_ms: u64) -> impl Iterator<Item = Task> {
-        let current = self.0.iter().filter(move |recent| now_ms <= recent.expires_ms);
-        current.map(|recent| Task::Notify(recent.task.clone()))
+        let queue = (now_ms < self.expires_ms).then_some(&self.queue);
+        queue.into_iter().flatten().map(|recent| Task::Notify(recent.task.clone()))
     }
 }
 
@@ -45,7 +57,8 @@ impl ApplyContext<'_> {
     /// Sends a change event if this replica leads, and again if it soon becomes the leader.
     pub(crate) fn notify(&mut self, task: NotificationTask) {
         if self.ctx.routing.has_peers() {
-            self.replica.notifications.push(task.clone(), self.ctx.now.mono_ms);
+            let recent = Recent { task: task.clone(), time_ms: self.position.time_ms };
+            self.replica.notifications.push(recent, self.ctx.now.mono_ms);
         }
         if self.ctx.leads(self.position.raft_group) {
             self.ctx.tasks.push_back(Task::Notify(task));

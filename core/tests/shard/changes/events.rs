@@ -265,27 +265,30 @@ fn events_after_failover(nodes: &mut Nodes, id: &str, client: Client) -> Vec<Val
 fn next_leader_sends_the_events_that_were_being_merged() {
     let nodes = &mut cluster(|_| {});
     let id = nodes.store_message("1");
-    nodes.advance(60_000);
+    nodes.advance(3_000);
     let bob = subscribe_at_edge(nodes, "bob");
     nodes.apply(pin(id, true));
     nodes.apply(revoke(id));
     let [event] = events_after_failover(nodes, "g", bob).try_into().unwrap();
     assert_eq!(event["messages"][0]["revoke"], 1, "{event}");
 
-    nodes.advance(60_000);
+    nodes.advance(1_000);
     for uid in ["cat", "dan"] {
         nodes.create_group("g", &[uid]);
     }
     let events = events_after_failover(nodes, "g", bob);
     assert!(events.iter().any(|event| event["member_count"] == 4), "{events:?}");
     assert!(events.iter().all(|event| event["messages"].is_null()), "repeated an old change");
+
+    nodes.advance(60_000);
+    assert_eq!(events_after_failover(nodes, "g", bob), [Value::Null; 0]);
 }
 
 #[test]
 fn next_leader_repeats_the_requests_to_sync() {
     let nodes = &mut cluster(|_| {});
     let id = nodes.store_message("1");
-    nodes.advance(60_000);
+    nodes.advance(3_000);
     let [ann, cat] = ["ann", "cat"].map(|uid| subscribe_at_edge(nodes, uid));
     nodes.apply(Operation::Delete { ids: vec![id], for_all: false });
     assert_eq!(events_after_failover(nodes, "g", ann), [sync_request()]);
